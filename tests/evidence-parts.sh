@@ -139,7 +139,7 @@ part_seeds() {
 part processes shared 'real processes under pauses, kills, and faults of networks, disks and clocks'
 part_processes() {
   STREAMRAFT_ROUNDS=1000 if_full --test programs -- job::
-  STREAMRAFT_ROUNDS=300 if_full --test programs -- once::
+  if is full; then STREAMRAFT_ROUNDS=300 tests/run --package streamraft-registers --package streamraft --test registers -- command::guard:: --nocapture; fi
   STREAMRAFT_ROUNDS=10 if_full --test programs -- routing::counters::
   STREAMRAFT_FAULTS=500 if_full --test programs -- faults::
 }

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""A program under the example `once`, beside the same program under `etcdctl lock`, on this machine, in one interleaved run.
+"""A program under `streamraft run`, beside the same program under `etcdctl lock`, on this machine, in one interleaved run.
 
     benches/etcd/lock.py [--trials 5]
 
 Each trial starts three replicas with default settings, and loses the one whose program runs. It measures the seconds until the next program prints its
-first line, and looks whether the old one still runs then. `once` has a register in a file, and `etcdctl` three servers. Needs Linux, and what compare.py needs.
+first line, and looks whether the old one still runs then. `streamraft` has a register in a file, and `etcdctl` three servers. Needs Linux, and what compare.py needs.
 """
 
 import argparse
@@ -21,7 +21,7 @@ import tempfile
 import threading
 from pathlib import Path
 
-from clusters import PATIENCE, Cluster, Etcds, build_example, find_etcd, give_up, now
+from clusters import PATIENCE, Cluster, Etcds, build, find_etcd, give_up, now
 
 PROGRAM = ["sh", "-c", "echo $$; exec sleep 300"]
 # The signal, and whether it goes to all processes of the replica.
@@ -58,8 +58,8 @@ def trial(cluster: Cluster, command: list[str], register: Path, how: signal.Sign
             begun.put((replica.pid, int(line), at))
 
     def start() -> subprocess.Popen[bytes]:
-        variables = {**os.environ, "ORDERS_REGISTER": str(register), "ETCDCTL_API": "3"}
-        replica = subprocess.Popen([*command, *PROGRAM], env=variables, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        variables = {**os.environ, "STREAMRAFT_REGISTER": str(register), "ETCDCTL_API": "3"}
+        replica = subprocess.Popen([*command, *PROGRAM], env=variables, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         threading.Thread(target=listen, args=(replica,), daemon=True).start()
         return replica
 
@@ -90,18 +90,19 @@ def trial(cluster: Cluster, command: list[str], register: Path, how: signal.Sign
 
 
 def run(options: argparse.Namespace, folder: Path) -> None:
-    once = options.once or build_example("once")
+    streamraft = options.streamraft or build("streamraft", "--package", "streamraft", "--bin", "streamraft", "--features", "cli")
     etcdctl = find_etcd(folder / "client", "etcdctl", "etcd-client")
     cluster = Etcds(options.etcd or find_etcd(folder / "server"), folder / "etcd")
     cluster.start()
     cluster.wait("a whole cluster", cluster.whole)
     servers = ",".join(f"127.0.0.1:{port}" for port in cluster.ports[len(cluster.members):])
-    print("| | once | old program still ran | etcdctl lock | old program still ran |\n|---|---|---|---|---|")
+    print("| | streamraft run | old program still ran | etcdctl lock | old program still ran |\n|---|---|---|---|---|")
     for number, (fault, how) in enumerate(FAULTS.items()):
         sides: list[list[tuple[float, bool]]] = [[], []]
         for count in range(options.trials):
             name = f"{number}-{count}"
-            for results, command in zip(sides, [[once], [etcdctl, "--endpoints", servers, "lock", name, "--"]]):
+            commands = [[streamraft, "run", "--name", name, "--"], [etcdctl, "--endpoints", servers, "lock", name, "--"]]
+            for results, command in zip(sides, commands):
                 results.append(trial(cluster, command, folder / name, *how))
         cells = []
         for results in sides:
@@ -114,7 +115,7 @@ def run(options: argparse.Namespace, folder: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--trials", type=int, default=5)
-    parser.add_argument("--once", type=os.path.abspath, help="the example once, built already")
+    parser.add_argument("--streamraft", type=os.path.abspath, help="the streamraft command, built already")
     parser.add_argument("--etcd", type=os.path.abspath, help="an etcd server, 3.4 or newer")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # by way of `finally`

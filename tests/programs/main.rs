@@ -16,8 +16,6 @@ mod kv;
 mod linear;
 mod manifests;
 mod member;
-#[cfg(target_os = "linux")]
-mod once;
 mod outbox;
 mod processes;
 mod replicas;

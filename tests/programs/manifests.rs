@@ -15,7 +15,7 @@ fn systemd_accepts_the_unit_of_the_service() {
 
 #[test]
 fn the_unit_of_the_command_leaves_the_signals_to_it() {
-    let unit = verify("once/streamraft@.service", "streamraft");
+    let unit = verify("command/streamraft@.service", "streamraft");
     assert!(unit.lines().any(|line| line == "KillMode=mixed"));
 }
 

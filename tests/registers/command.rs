@@ -1,7 +1,11 @@
-//! The `streamraft` command. The tests of `once` cover the code that the two share.
+//! The `streamraft` command.
 
+// For its unit tests, which would otherwise need a second build of the command.
+#[path = "../../src/bin/streamraft/calendar.rs"]
+mod calendar;
 mod check;
 mod container;
+mod guard;
 mod released;
 mod released_4495dd1;
 mod results;

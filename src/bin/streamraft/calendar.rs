@@ -33,8 +33,6 @@ pub(crate) struct Calendar {
     rule: Rule,
     /// `None`: UTC, because the machines may have different local zones.
     pub(crate) zone: Option<TimeZone>,
-    /// Why the times may not be the intended ones, and the form to use. The command refuses such a line, and the example warns.
-    pub(crate) doubt: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -45,7 +43,7 @@ enum Rule {
 }
 
 impl Calendar {
-    /// Reads a line, which may begin with its own zone. The error names the form to use.
+    /// Reads a line, which may begin with its own zone. An ambiguous line is refused, and the error names the form to use.
     pub(crate) fn parse(line: &str, zone: Option<TimeZone>) -> Result<Self, String> {
         let plain = unquoted(line);
         Self::parse_words(&plain, zone).map_err(|problem| {
@@ -82,7 +80,7 @@ impl Calendar {
             words => Rule::Pattern(Box::new(parse_pattern(words)?)),
         };
         let doubt = doubt_of_zone(zone.as_ref()).or_else(|| doubt_of_pattern(&words));
-        Ok(Self { rule, zone, doubt })
+        doubt.map_or(Ok(Self { rule, zone }), Err)
     }
 
     /// The first time after this one.
@@ -274,9 +272,12 @@ fn normalize(field: &str, (first, last, names): (usize, usize, &str)) -> String 
     Vec::from_iter(items.map(|item| unwrap(item).unwrap_or(item.to_owned()))).join(",")
 }
 
-/// These run with the tests of the `cron` example.
+/// `tests/registers/command.rs` includes this file to run these, so it imports no other module of the command.
 #[cfg(test)]
 mod tests {
+    use streamraft::ManualLeadership;
+    use tokio::time::{Instant, timeout};
+
     use super::*;
 
     /// A Friday.
@@ -335,19 +336,6 @@ mod tests {
         let other = TimeZone::posix("CET-1").ok();
         let error = Calendar::parse("TZ=UTC @daily", other).unwrap_err();
         assert!(error.contains("remove one of the two"), "{error}");
-    }
-
-    #[test]
-    fn a_doubtful_line_keeps_its_released_meaning() {
-        for (line, meaning) in [
-            ("0 0 */2 * 1", "0 0 1-31/2 * MON"),
-            ("0 30 2 ? * 2", "0 30 2 ? * TUE"),
-            ("*/90 * * * *", "*/60 * * * *"),
-        ] {
-            let doubt = |line| Calendar::parse(line, None).unwrap().doubt;
-            assert!(doubt(line).is_some() && doubt(meaning).is_none(), "{line}");
-            assert_eq!(times(line), times(meaning), "{line}");
-        }
     }
 
     /// The times within a day of both changes of the clocks in Berlin.
@@ -429,5 +417,54 @@ mod tests {
         let expected = "the next times are Fri 2027-01-01 02:30:00 UTC, Mon 2027-01-04 02:30:00 UTC, Tue 2027-01-05 02:30:00 UTC";
         assert_eq!(preview("30 2 * * 1-5").as_deref(), Some(expected));
         assert_eq!(preview("0 0 0 1 1 * 2020"), None);
+    }
+
+    /// The local times of the runs in Berlin within some hours. After the first minute, nobody leads for `outage` minutes.
+    async fn runs(pattern: &str, from: &str, outage: u64, hours: u64) -> Vec<String> {
+        // The rules, so that this test needs no database of time zones.
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let from = SystemTime::try_from(from.parse::<Timestamp>().unwrap()).unwrap();
+        let (manual, start, mut runs) = (ManualLeadership::new(), Instant::now(), Vec::new());
+        let calendar = Calendar::parse(pattern, Some(zone.clone())).unwrap();
+        let schedule = manual.schedule(move |after| calendar.next(after));
+        let schedule = schedule.clock(move || from + start.elapsed());
+        let job = schedule.run(async |time, _| {
+            let time = Timestamp::try_from(time)?.to_zoned_datetime(zone.clone());
+            runs.push(time.strftime("%d. %H:%M%:z").to_string());
+            Ok(())
+        });
+        let leaders = async {
+            manual.grant();
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            manual.revoke();
+            tokio::time::sleep(Duration::from_secs(60 * outage)).await;
+            manual.grant();
+        };
+        let time = Duration::from_secs(3_600 * hours);
+        let _ = timeout(time, async { tokio::join!(job, leaders) }).await;
+        runs
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_time_that_does_not_exist_runs_after_the_gap() {
+        for pattern in ["30 2 * * *", "30 2,14 * * *"] {
+            let runs = runs(pattern, "2027-03-28T01:00+01:00", 0, 3).await;
+            assert_eq!(runs, ["28. 03:00+02:00"]);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_time_that_comes_twice_runs_once() {
+        // With the longer outages, a leader comes between the two times, and after both.
+        for outage in [0, 130, 170] {
+            let runs = runs("30 2 * * *", "2026-10-25T01:00+02:00", outage, 4).await;
+            assert_eq!(runs, ["25. 02:30+02:00"], "{outage}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_hourly_job_runs_in_both_hours() {
+        let runs = runs("30 * * * *", "2026-10-25T02:00+02:00", 0, 2).await;
+        assert_eq!(runs, ["25. 02:30+02:00", "25. 02:30+01:00"]);
     }
 }

@@ -1,6 +1,5 @@
 //! [`Job`]: a program that runs on the leader, either to completion or forever.
 
-use std::error::Error;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind, IsTerminal};
 use std::os::unix::fs::FileTypeExt;
@@ -15,7 +14,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use vmm_sys_util::signal::unblock_signal;
 
-type Failure = Box<dyn Error + Send + Sync>;
+use crate::Failure;
+use crate::plan::Plan;
 
 /// The exit code after a stop signal that came before the program had completed.
 pub(crate) const INTERRUPTED: u8 = 143;
@@ -45,34 +45,25 @@ pub(crate) struct Job {
     grace: Duration,
     signal: i32,
     /// A run that takes longer is stopped.
-    pub(crate) timeout: Duration,
-    /// Unread input is an error at startup, and during a one-shot job. Otherwise it is only a warning.
-    refuses_input: bool,
+    timeout: Duration,
     has_warned_of_input: AtomicBool,
     /// A fault that no retry can fix. It stops the replica.
     fault: watch::Sender<Option<Failure>>,
 }
 
 impl Job {
-    /// Fails if this process cannot guard a program.
-    pub(crate) fn new(
-        command: Vec<OsString>,
-        grace: Duration,
-        signal: i32,
-        refuses_input: bool,
-    ) -> Result<Self, Failure> {
+    /// Fails if this process cannot guard a program, or has input that the program would never see.
+    pub(crate) fn new(plan: &Plan) -> Result<Self, Failure> {
         Program::check()?;
-        let job = Self {
-            command,
-            grace,
-            signal,
-            timeout: Duration::MAX,
-            refuses_input,
+        check_input()?;
+        Ok(Self {
+            command: plan.command.clone(),
+            grace: plan.grace,
+            signal: plan.signal.unwrap_or(Signal::TERM.as_raw()),
+            timeout: plan.timeout.unwrap_or(Duration::MAX),
             has_warned_of_input: AtomicBool::new(false),
             fault: watch::Sender::new(None),
-        };
-        job.check_input()?;
-        Ok(job)
+        })
     }
 
     pub(crate) fn replica(&self, config: ReplicaConfig) -> Result<Replica, ReplicaError> {
@@ -204,22 +195,11 @@ impl Job {
             if !is_one_shot {
                 // A stray line from a supervisor must not stop a healthy service.
                 self.warn_of_input();
-            } else if let Err(error) = self.check_input() {
+            } else if let Err(error) = check_input() {
                 self.fault.send_replace(Some(error.into()));
                 return;
             }
         }
-    }
-
-    fn check_input(&self) -> Result<(), ReplicaError> {
-        if self.refuses_input && has_unread_input() {
-            return Err(ReplicaError::Setting {
-                name: "standard input".to_owned(),
-                problem: UNREAD_INPUT.to_owned(),
-            });
-        }
-        self.warn_of_input();
-        Ok(())
     }
 
     fn warn_of_input(&self) {
@@ -227,6 +207,16 @@ impl Job {
             tracing::warn!("standard input: {UNREAD_INPUT}");
         }
     }
+}
+
+fn check_input() -> Result<(), ReplicaError> {
+    if has_unread_input() {
+        return Err(ReplicaError::Setting {
+            name: "standard input".to_owned(),
+            problem: UNREAD_INPUT.to_owned(),
+        });
+    }
+    Ok(())
 }
 
 /// Reads nothing, because the input may belong to a shell loop around this command.

@@ -1,6 +1,4 @@
 //! The `streamraft` command: runs a program on one of many machines, and inspects the register that elects that machine.
-//!
-//! The examples `once` and `cron` include `calendar.rs`, `job.rs` and `log.rs` by path, so those files import no other module.
 
 mod calendar;
 mod check;

@@ -6,7 +6,6 @@ use std::io::{self, ErrorKind, Write};
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
-use rustix::process::Signal;
 use streamraft::__cli::{self, JobDescription, Journal, NoRetry, Remote};
 use streamraft::{Program, Replica, Term};
 use tokio::time::sleep;
@@ -38,9 +37,7 @@ pub(crate) async fn run(settings: &Settings) -> Result<u8, Failure> {
         say(problem);
         return Ok(code);
     }
-    let signal = plan.signal.unwrap_or(Signal::TERM.as_raw());
-    let mut job = Job::new(plan.command.clone(), plan.grace, signal, true)?;
-    job.timeout = plan.timeout.unwrap_or(Duration::MAX);
+    let job = Job::new(&plan)?;
     let mut replica = job.replica(config)?;
     let description = leader::describe(&plan, settings);
     let runner = Runner {

@@ -104,9 +104,6 @@ impl Settings {
         };
         let calendar = Calendar::parse(&line, self.get("zone", parse_zone)?);
         let calendar = calendar.map_err(|problem| invalid("cron", problem))?;
-        if let Some(doubt) = &calendar.doubt {
-            return Err(invalid("cron", format!("{line:?}: {doubt}")));
-        }
         let never = || invalid("cron", format!("{line:?}: no future date matches it"));
         let preview = calendar.preview(SystemTime::now()).ok_or_else(never)?;
         Ok(Some((calendar, preview)))

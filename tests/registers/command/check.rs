@@ -61,6 +61,8 @@ fn an_ambiguous_cron_line_is_refused_with_a_form_that_works() {
         ("'0 0 */2 * 1'", 2, "+MON"),
         ("'0 0 1 * */2'", 2, "+MON"),
         ("'0 0 */2 * +Monday'", 0, "times are Mon "),
+        ("'0 0 1-31/2 * MON'", 0, "times are "),
+        ("'*/60 * * * *'", 0, "times are "),
         ("'0 30 2 ? * 2'", 2, "as names"),
         ("'0 30 2 ? * 6#3 *'", 2, "as names"),
         ("'0 30 2 ? * MON#2'", 0, "times are Mon "),

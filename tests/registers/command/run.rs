@@ -128,7 +128,7 @@ fn an_option_wins_over_its_variable_and_both_are_tidied() {
     shell.expect(&line, 7, "the grace period is 60s");
     shell.expect("$S status --name b", 1, "with exit code 7");
     let line = "$S run --name b -- printf '<%s>' --name 'c  $d' --help 2> /dev/null";
-    shell.expect(line, 0, "<--name><c  $d><--help>");
+    assert_eq!(shell.expect(line, 0, ""), "<--name><c  $d><--help>");
 }
 
 #[test]
@@ -225,7 +225,8 @@ fn input_is_refused_even_if_it_comes_late() {
 #[test]
 fn a_pipe_gets_a_warning_and_does_not_stop_a_service() {
     let shell = Shell::with_file();
-    shell.expect("true | RUST_LOG=warn $S run true", 0, "is a pipe");
+    let log = shell.expect("true | RUST_LOG=warn $S run true", 0, "is a pipe");
+    assert!(!log.contains("will never see this data"), "{log}");
     let line = "exec $S run --name job --cron '@every 1s' -- sh -c 'echo >> runs' 2> log";
     let mut replica = shell
         .harness
@@ -260,10 +261,9 @@ fn a_timeout_is_logged_despite_a_filter_for_the_program() {
 #[test]
 fn a_completed_job_logs_no_advice_that_does_not_apply() {
     let log = Shell::with_file().expect("$S run true", 0, "has stopped");
-    assert!(
-        !log.contains("another signal") && !log.contains("`run`"),
-        "{log}"
-    );
+    for advice in ["another signal", "`run`", "standard input"] {
+        assert!(!log.contains(advice), "{log}");
+    }
 }
 
 #[test]

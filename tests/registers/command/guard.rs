@@ -1,7 +1,7 @@
-//! Programs under a guard, by the example `once`. Every process of a program holds a lock on a file, so a survivor shows.
+//! Programs under the guard of `streamraft run`. Every process of a program holds a lock on a file, so a survivor shows.
 //!
 //! ```text
-//! STREAMRAFT_ROUNDS=100 cargo test --test programs once:: -- --nocapture
+//! STREAMRAFT_ROUNDS=100 cargo test --package streamraft-registers --package streamraft --test registers command::guard:: -- --nocapture
 //! ```
 
 mod environment;
@@ -9,21 +9,18 @@ mod stopping;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::channel;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rand::prelude::*;
-use streamraft::register::open;
-use streamraft::{ManualLeadership, Program, Register};
-use support::folder::Folder;
-use support::harness::{Child, Harness};
+use streamraft::{ManualLeadership, Program};
+use support::harness::Child;
 use support::process::signal;
-use support::program::of_example;
 use support::seeds::number;
-use support::until;
+
+use super::{Shell, until};
 
 /// Leaves a daemon that ignores SIGTERM, has a session of its own and has no parent. Prints the token and the guard.
 const STUBBORN: &str = r#"
@@ -33,54 +30,37 @@ const STUBBORN: &str = r#"
     sleep 600
 "#;
 
+/// The replicas of the service `job`.
 struct Replicas {
     running: BTreeMap<usize, Child>,
-    harness: Harness,
-    folder: Folder,
+    shell: Shell,
 }
 
 impl Replicas {
-    /// With an empty value in the register of the job `sh`, so that its first replica leads at once.
     fn new() -> Self {
-        let replicas = Self::uninitialized();
-        let register = open(replicas.folder.join("sh").to_str().unwrap(), "sh").unwrap();
-        tokio_test::block_on(register.swap(None, Vec::new()))
-            .unwrap()
-            .unwrap();
-        replicas
+        Self::in_shell(Shell::initialized())
     }
 
-    /// Without a register file, so that the first replica waits for a whole lifetime.
-    fn uninitialized() -> Self {
-        Self {
-            running: BTreeMap::new(),
-            harness: Harness::default(),
-            folder: Folder::new(),
-        }
+    fn in_shell(shell: Shell) -> Self {
+        let running = BTreeMap::new();
+        Self { running, shell }
     }
 
-    fn command(&self) -> Command {
-        self.wrapped("exec")
-    }
-
-    /// `once` at the end of a line of shell that begins with `wrapper`.
-    fn wrapped(&self, wrapper: &str) -> Command {
-        let mut command = Command::new("sh");
-        command.args(["-c", &format!("{wrapper} \"$@\""), "sh"]);
-        command.arg(of_example("once")).stdin(Stdio::null());
-        command.env("ORDERS_REGISTER", &*self.folder);
-        command.env_remove("RUST_LOG").current_dir(&*self.folder);
+    /// `streamraft run` for a shell script, at the end of a command line that begins with `wrapper`.
+    fn command(&self, wrapper: &str, options: &[&str], script: &str) -> Command {
+        let line = format!("{wrapper} $S run --name job \"$@\"");
+        let mut command = self.shell.command(&line);
+        command
+            .arg("sh")
+            .args(options)
+            .args(["--", "sh", "-c", script]);
         command
     }
 
     /// Runs a shell script on one replica, and returns the replica's status and log.
     fn finish(&self, wrapper: &str, options: &[&str], script: &str) -> (Option<i32>, String) {
-        let mut command = self.wrapped(wrapper);
-        command.args(options).args(["sh", "-c", script]);
-        let (status, log) = self
-            .harness
-            .start_as_is(command.stderr(Stdio::piped()))
-            .finish();
+        let mut command = self.command(wrapper, options, script);
+        let (status, log) = self.shell.harness.start(&mut command).finish();
         (status.code(), log)
     }
 
@@ -90,10 +70,8 @@ impl Replicas {
     }
 
     fn start_in(&mut self, wrapper: &str, options: &[&str], script: &str) -> usize {
-        let mut command = self.wrapped(wrapper);
-        let replica = self
-            .harness
-            .start(command.args(options).args(["sh", "-c", script]));
+        let mut command = self.command(wrapper, options, script);
+        let replica = self.shell.harness.start(&mut command);
         let number = replica.number;
         self.running.insert(number, replica);
         number
@@ -101,7 +79,7 @@ impl Replicas {
 
     /// The replica that next prints this text, and the rest of that line.
     fn next(&mut self, text: &str) -> (usize, String) {
-        self.harness.find(text, |line| {
+        self.shell.harness.find(text, |line| {
             assert_ne!(line.text, "overlap");
             Some((line.by, line.text.split_once(text)?.1.to_owned()))
         })
@@ -112,7 +90,8 @@ impl Replicas {
         self.next("began");
         self.running[&number].signal(signal);
         assert_eq!(self.status(number), Some(0));
-        self.harness
+        self.shell
+            .harness
             .find(line, |it| (it.text == line).then_some(()));
     }
 
@@ -129,26 +108,14 @@ impl Replicas {
     }
 
     fn is_locked(&self) -> bool {
-        let lock = File::open(self.folder.join("lock")).unwrap();
+        let lock = File::open(self.shell.folder.join("lock")).unwrap();
         lock.try_lock().is_err()
     }
 }
 
-/// A wrapper that changes the inherited state of signals. `None`: this `env` is too old for that.
-fn with_signals(option: &str) -> Option<String> {
-    let output = Command::new("env").args([option, "true"]).output().unwrap();
-    if !output.status.success() {
-        support::skip("env", &format!("{option} needs GNU coreutils 8.31"));
-    }
-    output
-        .status
-        .success()
-        .then(|| format!("exec env {option}"))
-}
-
 #[test]
 fn no_two_programs_run_while_replicas_are_killed_stopped_and_frozen() {
-    let (mut replicas, options) = (Replicas::uninitialized(), ["--grace", "100ms"]);
+    let (mut replicas, options) = (Replicas::in_shell(Shell::with_file()), ["--grace", "100ms"]);
     for _ in 0..3 {
         replicas.start(&options, STUBBORN);
     }
@@ -202,7 +169,7 @@ fn a_handover_lets_the_program_finish() {
     let mut replicas = Replicas::new();
     let script = "trap 'sleep 1; echo finished; exit' TERM; echo began; sleep 600 & wait";
     // A lease that outlasts the pauses of a busy machine.
-    let replica = replicas.start_in("ORDERS_PROMISE=1s exec", &["--keep"], script);
+    let replica = replicas.start(&["--keep", "--promise", "1s"], script);
     replicas.assert_graceful_stop(replica, "TERM", "finished");
 }
 
@@ -232,7 +199,7 @@ fn all_replicas_end_with_the_status_of_the_program_and_later_ones_run_it_again()
     let mut replicas = Replicas::new();
     let script = "exec 9>> lock; flock 9; sleep 600 & until [ -s end ]; do sleep 0.1; done; echo ran >> runs; . ./end";
     for (round, end, status) in [(1, "exit 7", 7), (2, "exit 7", 7), (3, "kill -9 $$", 137)] {
-        fs::write(replicas.folder.join("end"), "").unwrap();
+        fs::write(replicas.shell.folder.join("end"), "").unwrap();
         let mut unaware: Vec<usize> = (0..3)
             .map(|_| replicas.start(&["--grace", "100ms"], script))
             .collect();
@@ -241,11 +208,11 @@ fn all_replicas_end_with_the_status_of_the_program_and_later_ones_run_it_again()
             let (number, _) = replicas.next(" leads");
             unaware.retain(|it| *it != number);
         }
-        fs::write(replicas.folder.join("end"), end).unwrap();
+        fs::write(replicas.shell.folder.join("end"), end).unwrap();
         for number in all {
             assert_eq!(replicas.status(number), Some(status));
         }
-        let runs = fs::read_to_string(replicas.folder.join("runs")).unwrap();
+        let runs = fs::read_to_string(replicas.shell.folder.join("runs")).unwrap();
         assert_eq!((runs.lines().count(), replicas.is_locked()), (round, false));
     }
 }
@@ -259,38 +226,23 @@ fn keep_starts_a_program_again_after_every_end() {
     replicas.next("run 4");
 }
 
+/// The command tests its program at startup, so the guard finds only a fault that arises later.
 #[test]
-fn arguments_and_output_pass_unchanged_and_the_name_chooses_the_service() {
-    let replicas = Replicas::new();
-    let run = |args: &[&str]| {
-        let output = replicas.command().args(args).output().unwrap();
-        let [out, log] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-        (output.status.code(), out, log)
-    };
-    let (status, out, _) = run(&["/bin/echo", "--keep", "a  $b", "--name"]);
-    assert_eq!((status, &*out), (Some(0), "--keep a  $b --name\n"));
-    let (status, _, log) = run(&["--name", "backup", "./missing.sh"]);
-    assert!(
-        status == Some(127) && log.contains("cannot start \"./missing.sh\""),
-        "{log}"
-    );
-    assert!(
-        ["echo", "backup"]
-            .iter()
-            .all(|it| replicas.folder.join(it).is_file())
-    );
-}
-
-#[test]
-fn a_program_that_cannot_be_started_is_named_with_the_cure() {
-    let replicas = Replicas::new();
-    let script = replicas.folder.join("job.sh");
-    fs::write(&script, "#!/bin/sh\r\n").unwrap();
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    for (program, cure) in [("job.sh", "write ./"), ("./job.sh", "CRLF")] {
-        let output = replicas.command().args(["--name", "job", program]).output();
-        let log = String::from_utf8(output.unwrap().stderr).unwrap();
-        assert!(log.contains(cure), "{log}");
+fn a_program_that_can_no_longer_be_started_is_named_with_the_fix() {
+    for (program, damage, text) in [
+        ("bin/job", "rm bin/job", "cannot start \"bin/job\""),
+        ("job.sh", "mv bin/job.sh .", "write ./"),
+        ("bin/job", "mv crlf bin/job", "CRLF"),
+    ] {
+        let shell = Shell::initialized();
+        let setup = format!(
+            r"mkdir bin; printf '#!/bin/sh\r\n' > crlf; printf '#!/bin/sh\n{damage}\n' | tee bin/job > bin/job.sh; chmod +x crlf bin/*"
+        );
+        shell.expect(&setup, 0, "");
+        let line = format!("PATH=$PWD/bin:$PATH exec $S run --name job --keep -- {program} 2> log");
+        let _replica = shell.harness.start(&mut shell.command(&line));
+        until(|| shell.read("log").contains("with status 127"));
+        assert!(shell.read("log").contains(text), "{text}");
     }
 }
 
@@ -307,18 +259,14 @@ fn a_program_that_gets_the_signal_of_a_shutdown_first_is_not_complete() {
 #[test]
 fn a_log_that_nobody_reads_does_not_block_the_replica() {
     let mut replicas = Replicas::new();
-    let mut command = replicas.command();
-    command.args([
-        "--keep",
-        "sh",
-        "-c",
-        "head -c 9999999 /dev/zero >&2 & sleep 1; echo full; wait",
-    ]);
+    let script = "head -c 9999999 /dev/zero >&2 & sleep 1; echo full; wait";
+    let mut command = replicas.command("exec", &["--keep"], script);
     let (_unread, log) = std::io::pipe().unwrap();
     let mut replica = replicas
+        .shell
         .harness
         .start_as_is(command.stdout(Stdio::piped()).stderr(log));
-    assert_eq!(replicas.harness.find("a line", Some).text, "full");
+    assert_eq!(replicas.shell.harness.find("a line", Some).text, "full");
     replica.signal("TERM");
     assert_eq!(replica.wait().code(), Some(0));
 }

@@ -1,12 +1,25 @@
-//! The state that `once` inherits from whoever starts it, and its settings.
+//! The state that the command inherits from whoever starts it.
 
 use std::fs;
+use std::process::Command;
 
 use support::postgres::is_root;
-use support::program::of_example;
 use support::{can_unshare, skip};
 
-use super::{Replicas, with_signals};
+use super::Replicas;
+use crate::command::{Shell, binary};
+
+/// A wrapper that changes the inherited state of signals. `None`: this `env` is too old for that.
+fn with_signals(option: &str) -> Option<String> {
+    let output = Command::new("env").args([option, "true"]).output().unwrap();
+    if !output.status.success() {
+        skip("env", &format!("{option} needs GNU coreutils 8.31"));
+    }
+    output
+        .status
+        .success()
+        .then(|| format!("exec env {option}"))
+}
 
 #[test]
 fn an_ignored_sigchld_neither_hides_the_status_nor_repeats_the_program() {
@@ -24,11 +37,10 @@ fn a_blocked_sigterm_reaches_the_replica_and_its_program() {
     };
     let mut replicas = Replicas::new();
     // A shell may change the mask, so `grep` is the program.
-    let mut command = replicas.wrapped(&wrapper);
-    let output = command
-        .args(["grep", "SigBlk", "/proc/self/status"])
-        .output();
-    assert_eq!(output.unwrap().stdout, b"SigBlk:\t0000000000000000\n");
+    let line = format!("{wrapper} $S run --name job -- grep SigBlk /proc/self/status");
+    replicas
+        .shell
+        .expect(&line, 0, "SigBlk:\t0000000000000000\n");
 
     let replica = replicas.start_in(&wrapper, &[], "echo began; sleep 600");
     replicas.next("began");
@@ -62,9 +74,9 @@ fn a_descendant_that_hidepid_hides_is_stopped() {
     if !can_unshare("-pf --mount-proc true") {
         return;
     }
-    let mut replicas = Replicas::uninitialized();
+    let mut replicas = Replicas::in_shell(Shell::with_file());
     // Another user may not be able to reach the build directory.
-    fs::copy(of_example("once"), replicas.folder.join("copy")).unwrap();
+    fs::copy(binary(), replicas.shell.folder.join("copy")).unwrap();
     // A program that its user may not read cannot be traced, so `hidepid` hides it.
     let setup = "chmod 777 . && install -m 711 /bin/sleep . && mount -t proc -o hidepid=2 proc /proc && shift \
         && setpriv --reuid 65534 --regid 65534 --clear-groups ./copy \"$@\"";
@@ -72,26 +84,6 @@ fn a_descendant_that_hidepid_hides_is_stopped() {
     let script = "setsid ./sleep 600 & while [ -e /proc/$!/stat ]; do sleep 0.1; done; exit 3";
     let replica = replicas.start_in(&wrapper, &["--grace", "100ms"], script);
     assert_eq!(replicas.status(replica), Some(3));
-}
-
-#[test]
-fn doubtful_names_are_kept_with_a_warning() {
-    for (wrapper, file, warning) in [
-        ("ORDERS_CLUSTER= exec", "orders", "jobs named \"orders\""),
-        ("exec", "sh", "jobs named \"sh\""),
-        ("ORDERS_CLUSTR=a exec", "sh", "did you mean ORDERS_CLUSTER"),
-    ] {
-        let replicas = Replicas::uninitialized();
-        let (status, log) = replicas.finish(wrapper, &[], "true");
-        assert!(status == Some(0) && log.contains(warning), "{log}");
-        assert!(replicas.folder.join(file).is_file());
-    }
-}
-
-#[test]
-fn a_capital_m_means_minutes() {
-    let (_, log) = Replicas::new().finish("exec", &["--grace", "1M"], "true");
-    assert!(log.contains("the grace period is 60s"), "{log}");
 }
 
 #[test]

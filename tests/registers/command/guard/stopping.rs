@@ -17,7 +17,7 @@ fn processes_that_the_program_leaves_behind_may_finish() {
     let script = "(sleep 1; echo whole > output) &";
     let (status, log) = replicas.finish("", &["--grace", "100s"], script);
     assert_eq!(status, Some(0), "{log}");
-    let output = fs::read_to_string(replicas.folder.join("output"));
+    let output = fs::read_to_string(replicas.shell.folder.join("output"));
     assert_eq!(output.unwrap(), "whole\n");
 }
 
@@ -25,25 +25,8 @@ fn processes_that_the_program_leaves_behind_may_finish() {
 fn a_leftover_that_outlasts_the_grace_period_is_named_in_the_log() {
     let script = "trap '' TERM; sleep 600 &";
     let (status, log) = Replicas::new().finish("", &["--grace", "100ms"], script);
-    assert_eq!(status, Some(0));
-    for text in ["output may be incomplete", "killing the program"] {
-        assert!(log.contains(text), "{log}");
-    }
-}
-
-#[test]
-fn input_that_the_program_never_sees_gets_a_warning() {
-    for (wrapper, is_lost) in [
-        ("echo data | exec", true),
-        ("echo data > input; exec < input", true),
-        ("true | exec", false),
-    ] {
-        let (status, log) = Replicas::uninitialized().finish(wrapper, &[], "true");
-        let has_warned = log.contains("will never see this data");
-        assert_eq!((status, has_warned), (Some(0), is_lost), "{log}");
-        let is_pipe = wrapper.contains('|');
-        assert_eq!(log.contains("standard input is a pipe"), is_pipe, "{log}");
-    }
+    assert_eq!(status, Some(124), "{log}");
+    assert!(log.contains("killing the program"), "{log}");
 }
 
 #[test]
@@ -67,7 +50,7 @@ fn workers_get_their_signal_before_a_short_drain_timeout_ends() {
     let mut replicas = Replicas::new();
     let worker = r#"trap "echo cleaned; exit" TERM; echo began; sleep 600 & wait"#;
     let script = format!("trap : TERM; sh -c '{worker}' & wait; wait");
-    let wrapper = "ORDERS_DRAIN_TIMEOUT=4s exec";
+    let wrapper = "STREAMRAFT_DRAIN_TIMEOUT=4s exec";
     let replica = replicas.start_in(wrapper, &["--keep", "--grace", "1h"], &script);
     replicas.assert_graceful_stop(replica, "TERM", "cleaned");
 }
@@ -79,16 +62,6 @@ fn the_user_chooses_the_signal_even_if_it_was_ignored() {
     let options = ["--keep", "--signal", "sigquit"];
     let replica = replicas.start_in("trap '' QUIT; exec", &options, script);
     replicas.assert_graceful_stop(replica, "TERM", "cleaned");
-}
-
-#[test]
-fn a_hangup_stops_the_program_gracefully() {
-    let Some(wrapper) = super::with_signals("--default-signal=HUP") else {
-        return;
-    };
-    let mut replicas = Replicas::new();
-    let replica = replicas.start_in(&wrapper, &["--keep"], SERVER);
-    replicas.assert_graceful_stop(replica, "HUP", "finished");
 }
 
 #[test]

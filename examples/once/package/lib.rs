@@ -1,1 +1,0 @@
-//! Empty. `cargo package` refuses a package that has no target in its own directory.

@@ -11,6 +11,9 @@ use streamraft::__cli;
 const FORMS: &str = "write five fields in quotes (minute, hour, day, month, weekday) such as '30 2 * * *', six with seconds first, \
     '@daily' or '@every 5m'";
 
+/// Quotes and the byte-order mark have no meaning in a cron line. They come from YAML, unit files and web pages.
+const QUOTES: [char; 8] = ['"', '\'', '`', '“', '”', '‘', '’', '\u{feff}'];
+
 const MONTHS: &str =
     "JANUARY FEBRUARY MARCH APRIL MAY JUNE JULY AUGUST SEPTEMBER OCTOBER NOVEMBER DECEMBER";
 const WEEKDAYS: &str = "SUNDAY MONDAY TUESDAY WEDNESDAY THURSDAY FRIDAY SATURDAY";
@@ -45,10 +48,9 @@ enum Rule {
 impl Calendar {
     /// Reads a line, which may begin with its own zone. An ambiguous line is refused, and the error names the form to use.
     pub(crate) fn parse(line: &str, zone: Option<TimeZone>) -> Result<Self, String> {
-        let plain = unquoted(line);
-        Self::parse_words(&plain, zone).map_err(|problem| {
+        let words = words(line);
+        Self::parse_words(&words, zone).map_err(|problem| {
             // A line from a crontab ends with a command, which can hold a password. `problem` may quote that, too.
-            let words = Vec::from_iter(plain.split_whitespace());
             let Some(end) = (0..words.len()).find(|at| !is_part_of_pattern(&words, *at)) else {
                 return format!("{line:?}: {problem}");
             };
@@ -57,8 +59,7 @@ impl Calendar {
         })
     }
 
-    fn parse_words(line: &str, mut zone: Option<TimeZone>) -> Result<Self, String> {
-        let mut words: Vec<&str> = line.split_whitespace().collect();
+    fn parse_words(mut words: &[&str], mut zone: Option<TimeZone>) -> Result<Self, String> {
         if let Some((key, name)) = words.first().and_then(|it| it.split_once('='))
             && matches!(&*key.to_ascii_uppercase(), "CRON_TZ" | "TZ")
         {
@@ -67,9 +68,9 @@ impl Calendar {
                 return Err("another time zone is set, too: remove one of the two".to_owned());
             }
             zone = Some(own);
-            words.remove(0);
+            words = &words[1..];
         }
-        let rule = match words.as_slice() {
+        let rule = match words {
             [first, period @ ..] if first.eq_ignore_ascii_case("@every") => {
                 let period = __cli::duration(&period.join(" "))?;
                 if period.is_zero() || period.subsec_nanos() != 0 {
@@ -79,7 +80,7 @@ impl Calendar {
             }
             words => Rule::Pattern(Box::new(parse_pattern(words)?)),
         };
-        let doubt = doubt_of_zone(zone.as_ref()).or_else(|| doubt_of_pattern(&words));
+        let doubt = doubt_of_zone(zone.as_ref()).or_else(|| doubt_of_pattern(words));
         doubt.map_or(Ok(Self { rule, zone }), Err)
     }
 
@@ -132,7 +133,7 @@ fn is_part_of_pattern(words: &[&str], index: usize) -> bool {
 }
 
 pub(crate) fn parse_zone(name: &str) -> Result<TimeZone, String> {
-    TimeZone::get(unquoted(name).trim()).map_err(|_| {
+    TimeZone::get(name.trim_matches(QUOTES).trim()).map_err(|_| {
         format!("{name:?} is not a known time zone: write a name such as Europe/Berlin or UTC")
     })
 }
@@ -177,9 +178,10 @@ fn doubt_of_pattern(words: &[&str]) -> Option<String> {
     })
 }
 
-/// No quote has a meaning in a cron line. They come from YAML, unit files and web pages.
-pub(crate) fn unquoted(text: &str) -> String {
-    text.replace(['"', '\'', '`', '“', '”', '‘', '’', '\u{feff}'], "")
+/// The words of a line, without the quotes around them.
+pub(crate) fn words(line: &str) -> Vec<&str> {
+    let words = line.split_whitespace().map(|it| it.trim_matches(QUOTES));
+    words.filter(|it| !it.is_empty()).collect()
 }
 
 fn parse_pattern(words: &[&str]) -> Result<Cron, String> {
@@ -308,6 +310,8 @@ mod tests {
             ("0 0 30-2 November-feb *", "0 0 1,2,30,31 1,2,11,12 *"),
             ("\u{feff}\"30  2\t* * *'\r\n", "30 2 * * *"),
             ("“@daily”", "0 0 * * *"),
+            ("TZ='UTC' \" 30 2 '*' * * \"", "30 2 * * *"),
+            ("@every `5m`", "*/5 * * * *"),
             ("CRON_TZ=\"UTC\"\n30 2 * * *", "30 2 * * *"),
         ] {
             assert_eq!(times(typed), times(plain), "{typed}");
@@ -320,6 +324,7 @@ mod tests {
             ("", "five fields in quotes"),
             ("30", "five fields in quotes"),
             ("H 2 * * *", "five fields in quotes"),
+            ("0 '1','2' * * *", "five fields in quotes"),
             ("0 25-2 * * *", "five fields in quotes"),
             ("0 22-2/0 * * *", "five fields in quotes"),
             ("0 9 * * Mondäy", "five fields in quotes"),

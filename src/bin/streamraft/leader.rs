@@ -5,7 +5,7 @@ use std::path::Path;
 
 use streamraft::__cli::{JobDescription, JobState, Journal};
 
-use crate::calendar::unquoted;
+use crate::calendar::words;
 use crate::plan::Plan;
 use crate::settings::Settings;
 
@@ -25,8 +25,9 @@ pub(crate) fn describe(plan: &Plan, settings: &Settings) -> JobDescription {
     let is_path = plan.program().as_encoded_bytes().contains(&b'/');
     let absolute = std::path::absolute(program).ok().filter(|_| is_path);
     let pattern = plan.calendar.as_ref().map(|(calendar, _)| {
-        let line = unquoted(&settings.raw("cron").unwrap_or_default()).to_lowercase();
-        let words = Vec::from_iter(line.split_whitespace().filter(|it| !it.contains('=')));
+        let line = settings.raw("cron").unwrap_or_default().to_lowercase();
+        let mut words = words(&line);
+        words.retain(|it| !it.contains('='));
         shorten(&format!(
             "CRON_TZ={} {}",
             crate::zone::name(calendar),

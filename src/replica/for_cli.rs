@@ -13,7 +13,7 @@ mod restarts;
 use std::time::Duration;
 
 use super::ReplicaConfig;
-use super::config::{misspelled, parse};
+use super::config::parse;
 
 pub use super::schedule::NoRetry;
 #[cfg(feature = "cli")]
@@ -43,16 +43,6 @@ pub fn duration(value: &str) -> Result<Duration, String> {
 /// Reads a boolean as all settings do.
 pub fn flag(value: &str) -> Result<bool, String> {
     parse::flag(tidy(value))
-}
-
-/// Logs a warning for each misspelled environment variable with this prefix.
-pub fn warn_of_misspelled(prefix: &str) {
-    // The caller reads the values itself, and reports their errors.
-    misspelled::read(prefix, |get| {
-        drop(ReplicaConfig::from_variables(prefix, |name| {
-            get(name).and(None)
-        }));
-    });
 }
 
 /// How long a planned handover waits for the job.

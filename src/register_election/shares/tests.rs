@@ -31,7 +31,8 @@ fn follower(start: Instant) -> Election<u8> {
     };
     let mut replica = Election::new(2, settings, start);
     let mut record = Record::first(false, settings.lifetime);
-    record.leader = Some(1);
+    // A record that lists the replica admits it at once.
+    (record.leader, record.members) = (Some(1), vec![2]);
     let version = Some("1".into());
     replica.handle_timeout(start);
     let found = Outcome::Read(Some(VersionedRecord { version, record }.into()));

@@ -15,8 +15,7 @@ declare -A kinds summaries paths
 part() { names+=("$1") && kinds[$1]=$2 && summaries[$1]=$3 && paths[$1]=${*:4}; }
 
 target=${CARGO_TARGET_DIR:-target}
-# The released commits, oldest first.
-mapfile -t releases < <(sed -nE 's/^## .*\(commit ([0-9a-f]+)\)$/\1/p' CHANGELOG.md | tac)
+release=$(sed -nE '/^## .*\(commit ([0-9a-f]+)\)$/ { s//\1/p; q; }' CHANGELOG.md)
 library=(src Cargo.toml Cargo.lock)
 core=(tests/simulator tests/support 'src/register_election*' 'src/config*' 'src/election*' 'src/groups*' 'src/types/membership*' 'src/types/message*' 'src/sim*' 'src/types/state*' 'src/witness*')
 
@@ -37,8 +36,6 @@ with_seeds() { # MEDIUM FULL COMMAND ..
 if_full() { # CARGO'S OPTION .. -- FILTER [OPTION ..]
   if is full; then tests/run "$@" --nocapture; else cargo test --quiet "$@" --list | grep -c ': test$'; fi
 }
-
-selected_releases() { if is full; then echo "${STREAMRAFT_RELEASE:-${releases[*]}}"; else echo "${releases[-1]}"; fi; }
 
 part elections shared 'elections under random faults' "${core[@]}" tests/election
 part_elections() {
@@ -165,34 +162,16 @@ part_dashboard() {
   may_skip tests/dashboard/run "$target/debug/examples/dashboard"
 }
 
-part upgrades release 'nodes of kv are upgraded from earlier releases, and rolled back' "${library[@]}" examples/kv tests/programs/kv/day tests/released/mixed/kv
+part upgrades release 'nodes of kv are upgraded from the last release, and rolled back' "${library[@]}" examples/kv tests/programs/kv/day tests/released/mixed/kv
 part_upgrades() {
-  local release sources
-  cargo build --quiet --example kv
-  for release in $(selected_releases); do
-    git cat-file -e "$release" || { echo "skipped | history | commit $release is not in this clone: fetch the whole history" && continue; }
-    sources=$target/mixed/sources
-    rm -rf "$sources" && mkdir -p "$sources"
-    # The files get today's date. With their own, cargo would keep the program of the release that it has built before.
-    git archive "$release" | tar -xm -C "$sources"
-    cargo build --quiet --locked --manifest-path "$sources/Cargo.toml" --target-dir "$target/mixed" --example kv
-    may_skip tests/programs/kv/day "$target/debug/examples/kv" "$target/mixed/debug/examples/kv" | sed "s|updates=|release=$release &|"
-    [ "$release" = "${releases[0]}" ] || may_skip tests/released/mixed/kv "$release"
-  done
+  git cat-file -e "$release" || { echo "skipped | history | commit $release is not in this clone: fetch the whole history" && return; }
+  # This also builds the two programs for the next step.
+  tests/released/mixed/kv
+  may_skip tests/programs/kv/day "$target/mixed/kv-today" "$target/mixed/kv-earlier" | sed "s|updates=|release=$release &|"
 }
 
-part mixed own 'replicas of earlier releases and of the current code in one cluster' "${library[@]}" tests/released/mixed ':!tests/released/mixed/kv'
-part_mixed() {
-  local release options=() count=0
-  is full || options=(--quick)
-  for release in $(selected_releases); do
-    # The first release had no registers.
-    [ "$release" = "${releases[0]}" ] && continue
-    may_skip tests/released/mixed/run "${options[@]}" "$release"
-    count=$((count + 1))
-  done
-  ((count)) || echo "skipped | release | STREAMRAFT_RELEASE names no release that has registers"
-}
+part mixed own 'replicas of the last release and of the current code in one cluster' "${library[@]}" tests/released/mixed ':!tests/released/mixed/kv'
+part_mixed() { if is full; then may_skip tests/released/mixed/run; else may_skip tests/released/mixed/run --quick; fi; }
 
 part documented own 'the examples and doc tests of the last release compile with the current code' "${library[@]}" tests/released/{documented,upgrade.patch,mixed/run}
 part_documented() { may_skip tests/released/documented; }
@@ -272,15 +251,15 @@ part_minimal_versions() {
 
 has_tool() { command -v "$1" > /dev/null || { echo "skipped | $1 | cargo install --locked $1" && false; }; }
 
-part api release 'no program of a release breaks, and the changes of the API are listed for a review' "${library[@]}"
+part api release 'only the upgrade steps break the API of the last release, and the changes of the API are listed for a review' "${library[@]}"
 part_api() {
   .ci/interface
   # The changelog must mention the changes that matter to users.
-  if has_tool cargo-public-api; then cargo +nightly public-api --all-features diff "${releases[-1]}..HEAD"; fi
-  # A second opinion. It counts a name as removed once it is hidden, although its programs still compile.
+  if has_tool cargo-public-api; then cargo +nightly public-api --all-features diff "$release..HEAD"; fi
+  # A second opinion. Without the release type, it would accept every break in a new major version.
   if has_tool cargo-semver-checks; then
-    cargo semver-checks --package streamraft --all-features --baseline-rev "${releases[-1]}" ||
-      echo "Release only if each finding above is a name that remains as a hidden re-export."
+    cargo semver-checks --package streamraft --all-features --release-type minor --baseline-rev "$release" ||
+      echo "Release only if each finding above has an upgrade step in CHANGELOG.md."
   fi
 }
 

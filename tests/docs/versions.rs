@@ -13,7 +13,7 @@ fn the_changelog_begins_with_the_version_of_the_crate() {
 
 /// The scripts and tests that guard the releases take their list from these headings.
 #[test]
-fn every_earlier_version_names_its_commit_and_has_a_program_on_the_first_level() {
+fn every_earlier_version_names_its_commit() {
     let releases = support::releases::all();
     let changelog = read("CHANGELOG.md");
     let earlier = changelog.lines().filter(|it| it.starts_with("## ")).skip(1);
@@ -21,16 +21,18 @@ fn every_earlier_version_names_its_commit_and_has_a_program_on_the_first_level()
         let is_listed = releases.iter().any(|commit| heading.contains(commit));
         assert!(is_listed, "{heading:?} must end with `(commit HASH)`");
     }
+}
 
-    let first_level = read("tests/replicas/main.rs");
+#[test]
+fn the_last_release_and_no_other_has_programs_on_the_first_level() {
+    let last = support::releases::all().pop().expect("a release");
     let programs = std::fs::read_dir(root().join("tests/released")).expect("a folder");
     let names = programs.flat_map(|it| it.expect("an entry").file_name().into_string());
-    let names = names.filter(|name| name.ends_with(".rs"));
-    for name in names.chain(releases.iter().map(|commit| format!("{commit}.rs"))) {
-        let attribute = format!("#[path = \"../released/{name}\"]");
-        assert!(
-            first_level.contains(&attribute),
-            "tests/replicas/main.rs lacks {attribute}"
-        );
-    }
+    let names = Vec::from_iter(names.filter(|name| name.ends_with(".rs")));
+    assert_eq!(names, [format!("{last}.rs")]);
+    let attribute = format!("#[path = \"../released/{last}.rs\"]");
+    assert!(
+        read("tests/replicas/main.rs").contains(&attribute),
+        "tests/replicas/main.rs lacks {attribute}"
+    );
 }

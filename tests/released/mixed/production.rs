@@ -4,7 +4,7 @@
 use std::error::Error;
 use std::time::{Duration, UNIX_EPOCH};
 
-use streamraft::{Leadership, MemberConfig, Replica, Term, register};
+use streamraft::{Leadership, Replica, ReplicaConfig, Term, register};
 
 async fn work(name: &str, view: &Leadership, mut term: Term) {
     while term.tick(Duration::from_millis(10)).await {
@@ -21,7 +21,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .init();
-    let config = MemberConfig::from_env("ORDERS")?;
+    let config = ReplicaConfig::from_env("ORDERS")?;
     let config = config.address("127.0.0.1").listen("127.0.0.1:0");
     let register = register::open(&std::env::var("ORDERS_REGISTER")?, "orders")?;
     let mut replica = Replica::with_register(&config, register)?;

@@ -1,9 +1,9 @@
-//! The replica that `run` builds with each release. It prints a line for each round of its job and of its shares.
+//! The replica that `run` builds with both releases. It prints a line for each round of its job and of its shares.
 //! `tests/programs/replicas/strangers.rs` runs it, too.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use streamraft::{Leadership, MemberError, Replica, Term};
+use streamraft::{Leadership, Replica, ReplicaError, Term};
 
 async fn work(name: &str, view: &Leadership, mut term: Term) {
     while term.tick(Duration::from_millis(5)).await {
@@ -16,7 +16,7 @@ async fn work(name: &str, view: &Leadership, mut term: Term) {
 }
 
 #[tokio::main(flavor = "current_thread")]
-pub(crate) async fn main() -> Result<(), MemberError> {
+pub(crate) async fn main() -> Result<(), ReplicaError> {
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .init();

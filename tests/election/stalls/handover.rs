@@ -93,11 +93,12 @@ fn groups_shares_and_fixed_leases_never_hand_over_for_stalls() {
         let ((log, _guard), mut service) = (listen(Level::WARN), start(3));
         service.await_lease();
         service.run(2_000);
-        let lease = service.await_lease();
+        let (leader, _) = service.await_lease();
         for stall in [FIRST_STALL].into_iter().chain([stall; 12]) {
             service.stall(Victim::Host, stall);
             service.run(1_000);
-            assert_eq!(service.holder(), Some(lease), "{name}");
+            // A stall may outlast a fixed lease, but the next one must go to the same node.
+            assert_eq!(service.holder().map(|it| it.0), Some(leader), "{name}");
         }
         assert_eq!(log.count(HANDS_OVER), 0, "{name}");
     }

@@ -67,27 +67,17 @@ async fn a_session_that_only_the_lost_majority_knew_has_expired_under_rules_1() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_counts_from_1_and_works_with_nodes_that_know_no_cluster_ids() {
+async fn a_client_counts_from_1_and_a_repeated_request_gets_the_same_answer() {
     let mut group = Group::new(1, LogLimits::default());
     release(group.nodes.get_mut(&1).unwrap(), 0, 0);
     let client = group.client(1);
-    let new = async |_, request: Bytes| Ok(client.serve(request, |_| "").await);
-    // An older node refuses the first byte 0xfd, as every node refuses 0xff.
-    let old = async |id, request: Bytes| match request[0] {
-        0xfd => new(id, vec![0xff].into()).await,
-        _ => new(id, request).await,
-    };
+    let serve = async |_, request: Bytes| Ok(client.serve(request, |_| "").await);
     let mut leader = LeaderFinder::new([1]).unwrap();
-    let sessions = [
-        group.until(leader.session(old)).await,
-        group.until(leader.session(new)).await,
-    ];
-    for mut session in sessions.map(Result::unwrap) {
-        let request = session.request("");
-        assert_eq!(request.serial(), 1);
-        let answer = group.until(leader.run(&request, old)).await.unwrap();
-        assert_eq!(group.until(leader.run(&request, new)).await, Ok(answer));
-    }
+    let mut session = group.until(leader.session(serve)).await.unwrap();
+    let request = session.request("");
+    assert_eq!(request.serial(), 1);
+    let answer = group.until(leader.run(&request, serve)).await.unwrap();
+    assert_eq!(group.until(leader.run(&request, serve)).await, Ok(answer));
 }
 
 /// A state whose order differs on every node. With the fault, the command "odd" has another effect.

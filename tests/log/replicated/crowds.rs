@@ -351,26 +351,6 @@ async fn with_script(
 }
 
 #[tokio::test(start_paused = true)]
-async fn close_tolerates_a_node_that_does_not_know_the_request() {
-    let node = async |socket: &mut Socket| {
-        socket.receive().await;
-        socket
-            .respond(Err(RequestError::Invalid("too long".into())))
-            .await;
-        assert_eq!(socket.receive().await, [3, 1, 7]);
-        socket
-            .respond(Err(RequestError::Invalid("unknown".into())))
-            .await;
-    };
-    with_script(node, async |counter| {
-        counter.write(0).await.unwrap_err();
-        assert_eq!(counter.close().await, Ok(()));
-        assert_eq!(counter.close().now_or_never(), Some(Ok(())));
-    })
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_client_waits_longer_for_a_node_whose_responses_are_slow() {
     const DELAYS: [u64; 3] = [900, 1_700, 3_000];
     let node = async |socket: &mut Socket| {

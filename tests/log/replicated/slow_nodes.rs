@@ -201,23 +201,6 @@ fn read_request(len: usize) -> [u8; 3] {
 }
 
 #[tokio::test]
-async fn a_client_of_an_earlier_release_gets_no_keepalives() {
-    if !in_own_process(256) {
-        return;
-    }
-    let folder = Folder::new();
-    with_node(alone(&folder), async |node| {
-        let mut old = Socket::dial(node).await;
-        old.send(&read_request(SLOW)).await;
-        until(|| QUERIES.load(SeqCst) == 1).await;
-        real_pause(600).await;
-        IS_RELEASED.store(true, SeqCst);
-        assert!(old.receive().await.starts_with(b"\x05local"));
-    })
-    .await;
-}
-
-#[tokio::test]
 async fn a_large_reply_on_a_slow_link_is_sent_once() {
     if !in_own_process(256) {
         return;

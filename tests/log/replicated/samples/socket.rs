@@ -74,9 +74,12 @@ impl Socket {
         self.try_receive().await.expect("an open connection")
     }
 
-    /// Returns `None` if the other side has closed the connection.
+    /// Returns `None` if the other side has closed the connection. Skips keepalives, which are empty frames.
     pub(crate) async fn try_receive(&mut self) -> Option<Vec<u8>> {
-        let len = self.0.read_u32().await.ok()?;
+        let mut len = 0;
+        while len == 0 {
+            len = self.0.read_u32().await.ok()?;
+        }
         Some(self.read(len as usize).await)
     }
 

@@ -164,6 +164,15 @@ impl<B: Backend + ?Sized> Service<B> {
 impl<B: Backend + ?Sized> fmt::Debug for Service<B> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Service")
+            .field(
+                "cluster",
+                &self
+                    .leadership
+                    .jobs()
+                    .service
+                    .as_deref()
+                    .unwrap_or_default(),
+            )
             .field("state", self.backend.state())
             .finish_non_exhaustive()
     }

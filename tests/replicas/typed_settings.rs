@@ -27,7 +27,12 @@ fn see(config: ReplicaConfig) -> Result<Seen, ReplicaError> {
     let peers = config.peers()?.into_iter();
     Ok(Seen {
         id,
-        cluster: name.split("\", ").next().unwrap().replace("\\", ""),
+        cluster: name
+            .split("\", ")
+            .next()
+            .unwrap()
+            .replace("\\n", "\n")
+            .replace("\\r", "\r"),
         peers: peers
             .map(|(id, address)| (id.to_string(), address.to_string()))
             .collect(),

@@ -29,8 +29,7 @@ const ORDERS: usize = 80;
 async fn run(me: usize, world: Arc<World>, stop: oneshot::Receiver<()>) -> Result<()> {
     let disk = world.disks[me].clone();
     let config = Config::with_id(me, 0..3)?.restore(disk.saved());
-    // Without a drain timeout, a handover would not wait for the order in progress.
-    let node = TinyRaft::new(config.drain_timeout(Duration::from_secs(20)))?.durable(disk);
+    let node = TinyRaft::new(config)?.durable(disk);
 
     let shared = Arc::clone(&world);
     // `try_each` subscribes again after an error, and hands over after the third one.

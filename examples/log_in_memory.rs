@@ -22,7 +22,7 @@ async fn story() -> Result<Vec<u64>, Box<dyn Error>> {
     let network = MemoryNetwork::new();
     let (mut clients, mut nodes, mut sums) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for id in 1..=3 {
-        let config = Config::with_id(id, 1..=3)?.bootstrap();
+        let config = Config::with_id(id, 1..=3)?;
         let mut raft = Raft::new(config, LogLimits::default(), MemoryLog::new())?;
         clients.insert(id, raft.client());
         // The state machine: adds up all proposed numbers, each exactly once.

@@ -7,3 +7,4 @@ pub(crate) mod id_check;
 pub(crate) mod membership;
 pub(crate) mod message;
 pub(crate) mod state;
+pub(crate) mod wall_clock;

@@ -46,7 +46,7 @@ fn nodes(folder: &Path, count: u64) -> Result<Vec<Node>> {
         fs::create_dir_all(&folder)?;
         let store = DiskLog::open(&folder, &id, "bench")?;
         // A long election timeout, so that a disk that hangs for a second does not cost the leader its place.
-        let config = Config::with_id(id, 1..=count)?.cluster("bench").bootstrap();
+        let config = Config::with_id(id, 1..=count)?.cluster("bench");
         let config = config.election_timeout(Duration::from_secs(10));
         Ok(Raft::new(config, LogLimits::default(), store)?)
     };

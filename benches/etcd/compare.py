@@ -91,12 +91,6 @@ class DirectNodes(Nodes):
     options = ["--no-proxies"]
 
 
-class FoundingNodes(Nodes):
-    """They elect at once, even if there are many."""
-
-    options = ["--bootstrap"]
-
-
 def failover(cluster, how, phase):
     """Ends the leader. Gives the time until the next one."""
     cluster.wait("a whole cluster", cluster.whole)
@@ -197,7 +191,7 @@ def at_rest(clusters, seconds):
 
 
 def memory_by_peers(program, folder, peers):
-    cluster = FoundingNodes(program, folder, size=peers + 1)
+    cluster = Nodes(program, folder, size=peers + 1)
     cluster.start()
     cluster.wait("a whole cluster", cluster.whole)
     Cluster.rest(3)

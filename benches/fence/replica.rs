@@ -44,7 +44,7 @@ async fn with_election(job: impl AsyncFn(Term) -> Result<()>) -> Result<()> {
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
     let (store, saved) = FileStore::open(format!("{me}.vote"), me.clone(), "bench")?;
     let config = Config::new(&me, &nodes)?.cluster("bench").restore(saved);
-    let node = TinyRaft::new(config.drain_timeout(Duration::from_secs(20)))?.durable(store);
+    let node = TinyRaft::new(config)?.durable(store);
     let leadership = node.leadership().max_backoff(MAX_BACKOFF);
     let job = leadership.try_each(async |term| {
         let result = job(term).await;

@@ -30,8 +30,7 @@ impl Story {
     pub(crate) async fn elect(&mut self) -> Result<(), Failure> {
         let since = Instant::now();
         for id in &self.nodes {
-            // This cluster has never run, so its first election need not wait for all nodes.
-            let config = Config::with_id(id.clone(), self.nodes.clone())?.bootstrap();
+            let config = Config::with_id(id.clone(), self.nodes.clone())?;
             self.cluster.start(config)?;
         }
         print(&format!(

@@ -383,7 +383,7 @@ mod tests {
 
     /// A cluster of one node. Its log is applied only while the returned future is polled.
     fn alone() -> (Replica, impl Future<Output = Result<(), Failure>>) {
-        let config = Config::with_id(1_u64, [1]).unwrap().bootstrap();
+        let config = Config::with_id(1_u64, [1]).unwrap();
         let mut raft = Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap();
         let (client, applied) = (raft.client(), raft.applied(0));
         tokio::spawn(async move { while raft.next().await.is_some() {} });
@@ -422,7 +422,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_snapshot_with_new_rules_is_stored_although_the_node_was_busy() {
-        let config = Config::with_id(1_u64, [1]).unwrap().bootstrap();
+        let config = Config::with_id(1_u64, [1]).unwrap();
         let mut raft = Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap();
         let (client, applied) = (raft.client(), raft.applied_with_rules(0, 1));
         client.allow_rules(1);

@@ -30,7 +30,6 @@
 //! - The vote of a restarted node does not count until the node has caught up with a leader.
 //! - If a majority restarts at once, there is no leader. Stop all nodes and start them again: this creates a new cluster, with greater
 //!   tokens.
-//! - With `--bootstrap`, restarted nodes can create a second cluster. Use it for the first start only.
 //!
 //! With `--tls DIR` every connection is encrypted, and both sides show a certificate: `DIR/ca.pem` is the certificate authority
 //! of the cluster, `DIR/ID.pem` and `DIR/ID.key` belong to the node. The example `certs` makes such a directory. A peer without a
@@ -81,9 +80,6 @@ struct Args {
     /// Start outside the cluster, and wait until the command `nodes` on another node adds this one
     #[arg(long)]
     join: bool,
-    /// Promise that this cluster has never run; its first election then does not wait for all nodes
-    #[arg(long, conflicts_with = "join")]
-    bootstrap: bool,
     /// Save the vote in DIR/ID.vote, for restarts; the folder must exist
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -122,9 +118,6 @@ impl Args {
             let peers = self.peers.iter().map(|peer| peer.id.clone());
             Config::with_id(self.id.clone(), peers.chain([self.id.clone()]))?
         };
-        if self.bootstrap {
-            config = config.bootstrap();
-        }
         if let Some(duration) = self.lease_duration {
             config = config.lease_duration(duration);
         }

@@ -21,7 +21,7 @@ pub(crate) fn on_this_machine(
     }
     let (program, folder) = (program.to_owned(), folder.to_owned());
     let options: Vec<_> = options.iter().map(ToString::to_string).collect();
-    Ok(Box::new(move |id, life| {
+    Ok(Box::new(move |id, _| {
         let mut command = Command::new(&program);
         command.args(["--id", id]).args(&options);
         for (peer, port) in &ports {
@@ -32,7 +32,6 @@ pub(crate) fn on_this_machine(
                 command.args(["--peer", &format!("{peer}={address}")]);
             }
         }
-        command.args((life == 1).then_some("--bootstrap"));
         command.arg("--data").arg(&folder);
         command.arg("--file").arg(file_in(&folder));
         command

@@ -47,9 +47,6 @@ pub(crate) struct Options {
     /// How often the leader sends a heartbeat
     #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = humantime::parse_duration)]
     heartbeat_interval: Duration,
-    /// Promise that this cluster has never run; its first election then does not wait for all nodes
-    #[arg(long)]
-    bootstrap: bool,
 }
 
 #[derive(Clone)]
@@ -84,9 +81,6 @@ impl Options {
             .cluster(CLUSTER)
             .election_timeout(self.election_timeout)
             .heartbeat_interval(self.heartbeat_interval);
-        if self.bootstrap {
-            config = config.bootstrap();
-        }
         if let Some(saved) = saved {
             config = config.restore(saved);
         }

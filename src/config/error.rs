@@ -134,6 +134,13 @@ pub enum ConfigError {
         /// The value for all groups.
         common: String,
     },
+    /// `seed` is set for a `Replication`, but `first_term` is not. A node that has lost its disk would draw the old disk's id again,
+    /// and so keep a vote that it must lose.
+    #[cfg(feature = "raft")]
+    SeedWithoutFirstTerm {
+        /// The given seed.
+        seed: u64,
+    },
     /// `drain_timeout` is set for `Groups`, which cannot wait for the work of a leader.
     #[cfg(feature = "groups")]
     DrainOfGroups {
@@ -225,6 +232,12 @@ impl fmt::Display for ConfigError {
             Self::DrainTimeout { value } => {
                 write!(f, "drain_timeout: {value:?}: it must be at most 1 day")
             }
+            #[cfg(feature = "raft")]
+            Self::SeedWithoutFirstTerm { seed } => write!(
+                f,
+                "seed: {seed}: with a fixed seed, a new disk gets the id of the lost one, and committed entries can be lost: remove \
+                 the seed, or set first_term to a value that differs at each start, such as the seconds since 1970"
+            ),
             #[cfg(feature = "groups")]
             Self::DrainOfGroups { value } => {
                 write!(f, "drain_timeout: {value:?}: it must be zero for groups")

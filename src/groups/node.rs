@@ -246,7 +246,7 @@ impl<K: Id, I: Id> Groups<K, I> {
     /// [`TinyRaft::force_nodes`](crate::TinyRaft::force_nodes). This is **unsafe** if the lost nodes are still running.
     ///
     /// # Errors
-    /// Returns an error if the list is invalid, the group is unknown, the node was stopped, or the terms are exhausted.
+    /// Fails if the group is unknown, and as `TinyRaft::force_nodes` does, for example while the group knows a leader.
     pub fn force_nodes(
         &mut self,
         key: &K,

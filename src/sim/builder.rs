@@ -4,6 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::conditions::Conditions;
@@ -41,6 +42,8 @@ pub struct Builder<P: Protocol> {
     pub(super) faults: Faults,
     /// Random runs can lose all disks, because the nodes store nothing but votes.
     pub(super) only_votes: bool,
+    /// If the nodes have no stores: by how much their wall clocks can differ.
+    pub(super) max_skew: Option<Duration>,
     /// Whether a leader with these durations must leave a host that degrades. Only then do random runs have such hosts.
     pub(super) leaves_slow_hosts: fn(&Timing) -> bool,
     invariants: Vec<Rc<NewInvariant<P>>>,
@@ -93,6 +96,17 @@ impl<I: Id> Cluster<Election<I>> {
     }
 }
 
+impl<I: Id> Builder<Election<I>> {
+    /// Runs the nodes without stores, so that each restart forgets the votes and falls back to the first voters.
+    ///
+    /// Like a [`TinyRaft`](crate::TinyRaft), such a node derives its terms from its wall clock, which at each start is up to `max_skew`
+    /// ahead. The cluster then checks [fewer rules](crate::sim#what-is-checked).
+    pub fn without_stores(mut self, max_skew: Duration) -> Self {
+        self.max_skew = Some(max_skew);
+        self
+    }
+}
+
 impl<P: Protocol> Cluster<P> {
     /// Returns a builder for a cluster that runs any [`Protocol`]. `start` is called to create a node every time one
     /// starts.
@@ -121,6 +135,7 @@ impl<P: Protocol> Cluster<P> {
             conditions: Conditions::good(),
             faults: Faults::all(),
             only_votes: false,
+            max_skew: None,
             leaves_slow_hosts: |_| false,
             invariants: Vec::new(),
             input: Rc::new(|_, _| None),
@@ -294,7 +309,10 @@ impl<P: Protocol> Builder<P> {
     }
 
     pub(super) fn new_invariants(&self) -> Vec<Box<dyn Invariant<P>>> {
-        let mut invariants = invariant::of_elections();
+        let mut invariants = match self.max_skew {
+            None => invariant::of_elections(),
+            Some(max_skew) => invariant::without_stores(max_skew, &self.voters),
+        };
         invariants.extend(P::invariants());
         invariants.extend(self.invariants.iter().map(|new| new()));
         invariants

@@ -33,11 +33,13 @@ mod settles;
 pub(super) mod shares_settle;
 pub(super) mod slow_host_left;
 mod terms_grow;
+mod tokens_rise;
 mod tokens_used_once;
 mod withholds;
 mod written_ahead;
 
 use std::fmt;
+use std::time::Duration;
 
 use super::protocol::Protocol;
 use super::world::World;
@@ -218,6 +220,35 @@ pub(super) fn of_elections<P: Protocol>() -> Vec<Box<dyn Invariant<P>>> {
     ]
 }
 
+/// The invariants of elections without stores.
+pub(super) fn without_stores<P: Protocol>(
+    max_skew: Duration,
+    voters: &[P::Id],
+) -> Vec<Box<dyn Invariant<P>>> {
+    vec![
+        Box::new(tokens_rise::invariant(max_skew)),
+        Box::new(while_voters_are(voters.to_vec(), leases_apart::invariant())),
+        Box::new(while_voters_are(voters.to_vec(), settles::invariant())),
+    ]
+}
+
+/// Checks a rule until other voters are requested. From then on, nodes that restart with the first list can elect their own leader.
+fn while_voters_are<P: Protocol>(
+    voters: Vec<P::Id>,
+    mut rule: impl Invariant<P>,
+) -> impl Invariant<P> {
+    let mut have_changed = false;
+    from_fn::<P>(rule.name(), move |event, world| {
+        let states = world.running().flat_map(|(_, node)| node.states());
+        let mut targets = states.map(|(_, state)| state.target());
+        have_changed = have_changed || targets.any(|it| !it.is_empty() && it != voters);
+        match have_changed {
+            true => Ok(()),
+            false => rule.check(event, world),
+        }
+    })
+}
+
 /// The invariants of replicated logs.
 #[cfg(feature = "raft")]
 pub(super) fn of_logs<I: crate::types::id::Id>() -> Vec<Box<dyn Invariant<super::LogNode<I>>>> {
@@ -235,8 +266,6 @@ pub(super) fn of_logs<I: crate::types::id::Id>() -> Vec<Box<dyn Invariant<super:
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::Election;
     use crate::sim::register_election::Node;
@@ -247,6 +276,7 @@ mod tests {
         let is_listed = |name: &str| assert!(guide.contains(&format!("| {name} |")), "{name}");
         of_elections::<Election<u64>>()
             .iter()
+            .chain(&without_stores(Duration::ZERO, &[]))
             .chain(&Election::<u64>::invariants())
             .for_each(|invariant| is_listed(invariant.name()));
         is_listed(leader_settles::within::<u64>(Duration::ZERO).name());

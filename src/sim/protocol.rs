@@ -225,6 +225,7 @@ pub struct Boot<'a, P: Protocol> {
     /// remembering it.
     pub has_lost_disk: bool,
     pub(super) settings: &'a Config<P::Id>,
+    pub(super) has_store: bool,
     /// The true time since the run began.
     pub(super) time: Duration,
 }
@@ -252,9 +253,10 @@ impl<P: Protocol> Boot<'_, P> {
     pub fn config_of(&self, group: u64) -> Config<P::Id> {
         let mut saved = P::hard_states(self.saved);
         let saved = saved.find(|(of, _)| *of == group);
-        self.settings
-            .clone()
-            .seed(self.seed)
-            .restore(saved.map(|(_, hard_state)| hard_state.clone()))
+        let config = self.settings.clone().seed(self.seed);
+        match self.has_store {
+            true => config.restore(saved.map(|(_, hard_state)| hard_state.clone())),
+            false => config,
+        }
     }
 }

@@ -12,9 +12,10 @@
 //! leader a command.
 //!
 //! `groups.rs` does the same with [`streamraft::groups::Elections`], many elections in one value, and `log.rs` with
-//! [`streamraft::raft::Replication`], the replicated log above one. `register.rs` checks elections through a register.
+//! [`streamraft::raft::Replication`], the replicated log above one. `register.rs` checks elections through a register,
+//! and `without_stores.rs` the tokens of nodes that forget everything, in coarser steps.
 //!
-//! All four worlds share the search (`run.rs`). The first three also share the table of node states (`tables.rs`) and the
+//! All worlds share the search (`run.rs`). The first three also share the table of node states (`tables.rs`) and the
 //! messages in flight (`post.rs`). A new rule is a variant of the world's `Fault`, and a check in its `judge.rs`.
 //!
 //! # Simplifications that lose nothing
@@ -66,3 +67,4 @@ mod stalls;
 mod tables;
 mod transfer;
 mod view;
+mod without_stores;

@@ -15,10 +15,13 @@ use streamraft::{Election, HardState};
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
 /// Fields that no rule reads after a node's start, within the bounds of a run.
-const NEVER: [(&str, &str); 20] = [
+const NEVER: [(&str, &str); 22] = [
     // Constant for a node's whole life, or read only at its start.
     ("Election", "settings"),
     ("Election", "stats"),
+    // No run of these worlds forces the voters, or has dated terms.
+    ("Election", "started"),
+    ("Election", "previous_term"),
     // Whether a line was logged.
     ("Election", "has_warned"),
     ("Election", "warnings"),

@@ -66,9 +66,8 @@ enum Start {
 impl Start {
     fn argument(self) -> Option<&'static str> {
         match self {
-            Self::First => Some("--bootstrap"),
             Self::Joining | Self::Unacquainted => Some("--join"),
-            Self::Again => None,
+            Self::First | Self::Again => None,
         }
     }
 }

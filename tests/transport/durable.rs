@@ -441,9 +441,11 @@ fn a_durable_node_can_be_forwarded_into_a_sink() {
 #[tokio::test(start_paused = true)]
 async fn a_durable_node_shows_the_newest_lease_but_no_unsaved_state() {
     let config = Config::with_id(1_u64, [1]).unwrap();
-    let config = config.bootstrap().first_term(1);
     let disk = MemoryStore::new();
-    let mut node = TinyRaft::new(config).unwrap().durable(disk.clone());
+    let mut node = TinyRaft::new(config.first_term(1))
+        .unwrap()
+        .durable(disk.clone());
+    tokio::time::advance(Duration::from_secs(1)).await;
     disk.stall();
     assert!(
         node.next().now_or_never().is_none(),

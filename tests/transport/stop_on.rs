@@ -139,6 +139,7 @@ async fn at_most_16_commands_wait_for_a_node_that_is_not_polled() {
 #[tokio::test(start_paused = true)]
 async fn a_stop_without_a_drain_timeout_says_why_it_cancels_the_job() {
     let (log, _guard) = listen(Level::WARN);
+    let alone = || alone().drain_timeout(Duration::ZERO);
     let has_drained = Cell::new(false);
     let node = TinyRaft::new(alone()).unwrap();
     let work = job(node.leadership(), SECOND, &has_drained);
@@ -147,7 +148,7 @@ async fn a_stop_without_a_drain_timeout_says_why_it_cancels_the_job() {
     let work = job(node.leadership(), SECOND, &has_drained);
     future::join(node.stop_on(sleep(MINUTE)).count(), work).await;
     assert_eq!(
-        log.count("set `Config::drain_timeout`"),
+        log.count("raise `Config::drain_timeout`"),
         2,
         "{:?}",
         log.lines()

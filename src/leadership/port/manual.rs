@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Port;
+use crate::config::DRAIN_TIMEOUT;
 use crate::leadership::lease::Token;
-use crate::leadership::reports::{DRAIN_TIMEOUT, Kind, ManualNode};
+use crate::leadership::reports::{Kind, ManualNode};
 use crate::leadership::views::Leadership;
 use crate::runtime::clock::{now, timeout};
 use crate::types::id::NodeId;

@@ -8,9 +8,6 @@ use crate::leadership::lease::Token;
 use crate::leadership::lease::nanos_since;
 use crate::runtime::clock::now;
 
-/// The default of a replica.
-pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
-
 const NO_TIMEOUT: u64 = u64::MAX;
 
 #[derive(Debug)]

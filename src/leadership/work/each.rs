@@ -43,6 +43,7 @@ impl<I: Id> Leadership<I> {
     ///
     /// Dropping the returned future drops the work. If the work panics, this future panics too, unless the work belongs to a share.
     /// A node that outlives the panic warns in each later leadership, until a job with the same [name](Self::named), or from the same line, starts.
+    /// While it has no job at all, it is also unfit to lead.
     ///
     /// **In a spawned task**, the work must own everything it uses. Write `async move`, or use [`try_each_boxed`](Self::try_each_boxed):
     ///

@@ -11,6 +11,9 @@ use crate::sim::rng::{Purpose, Rng, nanos};
 use crate::types::membership::Membership;
 use crate::types::state::{HardState, Request};
 
+/// The wall-clock time since 1970 at which a run begins.
+const START_DATE: Duration = Duration::from_secs(1_800_000_000);
+
 /// Requests to nodes, and node faults.
 impl<P: Protocol> Cluster<P> {
     /// Sends a request to a running node, as the application that owns the node would. Returns whether the node
@@ -352,14 +355,19 @@ impl<P: Protocol> Cluster<P> {
             .builder
             .settings(id, has_lost_disk)
             .and_then(|settings| {
-                let settings = match first_term {
-                    Some(first_term) => settings.first_term(first_term),
-                    None => settings,
-                };
+                // `Replication` refuses a seed without a first term.
+                let first_term = first_term.unwrap_or(settings.get_first_term()).max(1);
+                let mut settings = settings.first_term(first_term);
+                let (seed, shown) = (rng.up_to(u64::MAX), node.clock.at(now));
+                if let Some(max_skew) = self.builder.max_skew {
+                    let time = Duration::from_nanos(now.saturating_add(rng.up_to(nanos(max_skew))));
+                    settings = settings.wall_clock(START_DATE + time, shown);
+                }
                 (self.builder.start)(&Boot {
                     id,
-                    now: node.clock.at(now),
-                    seed: rng.up_to(u64::MAX),
+                    now: shown,
+                    seed,
+                    has_store: self.builder.max_skew.is_none(),
                     saved: &node.saved,
                     voters: &self.builder.voters,
                     has_lost_disk,

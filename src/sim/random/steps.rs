@@ -151,7 +151,10 @@ impl<P: Protocol> Draw<'_, P> {
         let varies = self.timing.can_grow();
         let kinds: [(Kind<Self>, bool); _] = [
             (Self::crash, faults.crashes),
-            (Self::lose_disk, faults.lost_disks),
+            (
+                Self::lose_disk,
+                faults.lost_disks && self.builder.max_skew.is_none(),
+            ),
             (Self::cut, faults.cuts),
             (Self::cut, faults.cuts),
             (Self::pause, faults.pauses),

@@ -8,9 +8,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let network = MemoryNetwork::new(); // takes the place of TCP
     let mut leaders = stream::FuturesUnordered::new();
     for id in [1, 2, 3] {
-        // A planned handover waits up to the drain timeout for the order in progress.
-        let config = Config::with_id(id, [1, 2, 3])?.drain_timeout(Duration::from_secs(20));
-        let node = TinyRaft::new(config)?;
+        let node = TinyRaft::new(Config::with_id(id, [1, 2, 3])?)?;
         let leadership = node.leadership();
         // A term is one period as the leader. Its gate passes orders until the term ends.
         let job = leadership.each(async move |term| {

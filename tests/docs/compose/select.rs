@@ -64,7 +64,7 @@ async fn a_cancelled_token_lets_the_job_drain() {
     let id = streamraft::NodeId::new("a").expect("a name");
     let (store, saved) = FileStore::open(folder.join("a"), id.clone(), "").expect("a directory");
     let config = streamraft::Config::with_id(id.clone(), [id.clone()]).expect("a list");
-    let config = config.restore(saved).drain_timeout(Duration::from_secs(20));
+    let config = config.restore(saved);
     let node = TinyRaft::new(config).expect("good settings").durable(store);
     let (stop, has_drained) = (CancellationToken::new(), std::cell::Cell::new(false));
     let job = node.leadership().each(async |_term| {

@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let file = format!("{me}.vote").replace([':', '/'], "-");
     let (store, saved) = FileStore::open(file, me.clone(), "orders")?;
     let config = Config::new(&me, &nodes)?.cluster("orders");
-    let config = config.restore(saved).drain_timeout(Duration::from_secs(20));
+    let config = config.restore(saved);
     let node = TinyRaft::new(config)?.durable(store);
     let job = node.leadership().each(async move |mut term| {
         while term.tick(Duration::from_secs(1)).await {

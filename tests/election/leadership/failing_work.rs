@@ -151,10 +151,10 @@ async fn tokens_in_json_are_text_that_sorts_like_their_numbers() {
         streamraft::Config::new("a", ["a"])
             .unwrap()
             .restore(None)
-            .first_term(9)
-            .bootstrap(),
+            .first_term(9),
     )
     .unwrap();
+    tokio::time::advance(Duration::from_secs(1)).await;
     while node.next().now_or_never().is_some() {}
     let (small, manual) = (node.leadership().token().unwrap(), ManualLeadership::new());
     assert_eq!(small.to_string(), "9");

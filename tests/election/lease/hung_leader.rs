@@ -32,10 +32,14 @@ fn heartbeats(said: &[MsgRouter<u64>]) -> usize {
 
 /// Delivers a message from node 2, under the membership that node 1 has.
 fn hear(node: &mut Node, term: u64, kind: MessageKind<u64>) -> Vec<MsgRouter<u64>> {
+    hear_from(node, 2, term, kind)
+}
+
+fn hear_from(node: &mut Node, from: u64, term: u64, kind: MessageKind<u64>) -> Vec<MsgRouter<u64>> {
     let membership = node.state().hard_state().membership();
     let mut message = Message::new(term, membership.version, kind);
     message.cluster_id = membership.cluster_id;
-    node.get_mut().on_receive(2, message);
+    node.get_mut().on_receive(from, message);
     drain(node)
 }
 
@@ -44,7 +48,7 @@ fn hear(node: &mut Node, term: u64, kind: MessageKind<u64>) -> Vec<MsgRouter<u64
 #[tokio::test(start_paused = true)]
 async fn hashicorp_raft_503_a_leader_whose_disk_hangs_sends_no_heartbeat() {
     let disk = MemoryStore::new();
-    let mut node = TinyRaft::new(config(1, 3).bootstrap().first_term(1))
+    let mut node = TinyRaft::new(config(1, 3).first_term(1))
         .expect("good settings")
         .durable(disk.clone());
     drain(&mut node);
@@ -56,7 +60,10 @@ async fn hashicorp_raft_503_a_leader_whose_disk_hangs_sends_no_heartbeat() {
         },
         _ => None,
     });
-    hear(&mut node, 0, pre_vote(round.expect("it asks"), true));
+    for from in [2, 3] {
+        hear_from(&mut node, from, 0, pre_vote(round.expect("it asks"), true));
+    }
+    hear_from(&mut node, 3, 1, vote(true));
     let said = hear(&mut node, 1, vote(true));
     assert_eq!(heartbeats(&said), 2, "it leads");
     hear(&mut node, 1, heartbeat_response(0)); // founds the cluster

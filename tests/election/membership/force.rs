@@ -55,7 +55,7 @@ fn start_listed(saved: Option<HardState<u64>>) -> Election<u64> {
 fn target_after(commands: &[Command<u64>]) -> Vec<u64> {
     let mut node = start_listed(None);
     let force = Inbound::FromSelf(Command::ForceNodes(vec![1]));
-    node.handle(Instant::now(), force).unwrap();
+    node.handle(Instant::now() + ms(1_000), force).unwrap();
     while node.state().node_type() != NodeType::Leader {
         node.handle_timeout(node.poll_timeout().unwrap());
     }
@@ -80,8 +80,13 @@ fn a_restart_after_force_nodes_requests_the_list_unless_other_voters_were_reques
 /// A program that changes its voters at run time keeps the list with which the cluster was founded.
 #[test]
 fn a_restart_after_force_nodes_expels_no_survivor_that_is_not_listed() {
-    assert_eq!(target_after(&[Command::ForceNodes(vec![1, 4])]), [1, 4]);
-    assert_eq!(target_after(&[Command::ForceNodes(vec![1, 2])]), [1, 2, 3]);
+    for (forced, target) in [(vec![1, 4], vec![1, 4]), (vec![1, 2], vec![1, 2, 3])] {
+        let mut node = start_listed(None);
+        let force = Inbound::FromSelf(Command::ForceNodes(forced));
+        node.handle(Instant::now() + ms(1_000), force).unwrap();
+        let restarted = start_listed(Some(node.state().hard_state().clone()));
+        assert_eq!(restarted.state().target(), target);
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::node::hand::{
 };
 
 /// Every input, through each method that accepts it.
-const INPUTS: [Act; 16] = [
+const INPUTS: [Act; 15] = [
     ("start_send(FromNode)", |node| {
         let message = message(node, 5, heartbeat(7));
         Pin::new(node)
@@ -36,9 +36,6 @@ const INPUTS: [Act; 16] = [
     }),
     ("set_nodes", |node| {
         node.set_nodes([1, 2, 3, 4]).expect("a good list");
-    }),
-    ("force_nodes", |node| {
-        node.force_nodes([1, 2]).expect("a good list");
     }),
     ("start_send(Stop)", |node| send(node, Command::Stop)),
     ("on_receive", |node| hear(node, 2, 5, heartbeat(7))),
@@ -76,6 +73,18 @@ async fn every_input_wakes_the_task_that_polled_last() {
             );
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn force_nodes_wakes_the_task_that_polled_last() {
+    let mut node = follower();
+    advance(3 * ELECTION).await;
+    drain(&mut node);
+    let task = Task::new();
+    task.wait_for(&mut node);
+    task.wakes();
+    node.force_nodes([1, 2]).expect("no leader");
+    assert!(task.wakes() >= 1);
 }
 
 #[tokio::test(start_paused = true)]

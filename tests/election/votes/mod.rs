@@ -6,3 +6,4 @@ mod granting;
 mod once;
 mod pre_vote;
 mod terms;
+mod without_stores;

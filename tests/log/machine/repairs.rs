@@ -57,6 +57,7 @@ async fn a_session_that_only_the_lost_majority_knew_has_expired_under_rules_1() 
     group.until(old.session()).await.unwrap();
     let mut lost = group.until(old.session()).await.unwrap();
     group.nodes.retain(|id, _| *id == 3);
+    group.run(ms(1_000)).await;
     group.nodes.get_mut(&3).unwrap().force_nodes([3]).unwrap();
     group.run(ms(1_000)).await;
     let mut other = group.until(new.session()).await.unwrap();
@@ -70,6 +71,7 @@ async fn a_session_that_only_the_lost_majority_knew_has_expired_under_rules_1() 
 async fn a_client_counts_from_1_and_a_repeated_request_gets_the_same_answer() {
     let mut group = Group::new(1, LogLimits::default());
     release(group.nodes.get_mut(&1).unwrap(), 0, 0);
+    group.run(ms(200)).await;
     let client = group.client(1);
     let serve = async |_, request: Bytes| Ok(client.serve(request, |_| "").await);
     let mut leader = LeaderFinder::new([1]).unwrap();

@@ -73,7 +73,7 @@ async fn a_remote_client_runs_each_command_once_although_answers_and_the_leader_
 async fn an_invalid_request_of_a_remote_client_is_refused_and_not_proposed() {
     let mut group = Group::new(1, LogLimits::default());
     let log = start(&mut group, 1);
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let (client, last) = (group.client(1), group.nodes[&1].log().last());
     let truncated = Bytes::from(&Session::new(7).request("")).slice(..20);
     for request in [
@@ -101,7 +101,7 @@ async fn an_invalid_request_of_a_remote_client_is_refused_and_not_proposed() {
 async fn a_state_machine_makes_snapshots_and_restores_its_state_and_sessions() {
     let mut group = Group::new(1, LogLimits::default().trailing(0).cache(0));
     let log = start(&mut group, 1);
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let client = group.client(1);
     let mut session = group.until(client.session()).await.unwrap();
     let requests: Vec<_> = (0..50)
@@ -129,7 +129,7 @@ async fn the_snapshots_of_a_state_machine_keep_their_format() {
     assert_sample("store/state_machine.hex", &snapshot);
 
     let mut group = Group::new(1, LogLimits::default().trailing(0).cache(0));
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let client = group.client(1);
     let index = group.until(client.propose(Session::open())).await.unwrap();
     let compacted = client.compact(index, sample("store/state_machine.hex"));
@@ -178,7 +178,7 @@ async fn a_proposal_without_a_session_does_not_enter_the_log_of_a_state_machine(
     let mut group = Group::new(1, LogLimits::default());
     let client = group.client(1);
     let log = start(&mut group, 1);
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let last = group.nodes[&1].log().last();
     for proposal in STRAY.into_iter().chain(NEWER.map(|(it, _)| it)) {
         for client in [client.clone(), client.bulk()] {
@@ -202,7 +202,7 @@ async fn a_proposal_without_a_session_does_not_enter_the_log_of_a_state_machine(
 async fn stored_proposals_without_a_session_are_skipped_with_a_warning() {
     let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
     let mut group = Group::new(1, LogLimits::default());
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let client = group.client(1);
     let mut session = group.until(client.session()).await.unwrap();
     for proposal in STRAY {
@@ -220,7 +220,7 @@ async fn stored_proposals_without_a_session_are_skipped_with_a_warning() {
 async fn a_node_ends_if_its_log_is_no_longer_applied() {
     for (proposal, reason) in NEWER {
         let mut group = Group::new(1, LogLimits::default());
-        group.run(ms(100)).await;
+        group.run(ms(200)).await;
         let client = group.client(1);
         group.until(client.propose(proposal)).await.unwrap();
         let _log = start(&mut group, 1);
@@ -233,7 +233,7 @@ async fn a_node_ends_if_its_log_is_no_longer_applied() {
     let mut group = Group::new(1, LogLimits::default());
     let node = group.nodes.get_mut(&1).unwrap();
     drop(node.state_machine(Log::new(), append));
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     assert_failed(&group, "dropped");
 }
 
@@ -255,7 +255,7 @@ async fn a_state_that_no_snapshot_can_restore_loses_nothing() {
     let mut group = Group::new(1, limits);
     let node = group.nodes.get_mut(&1).unwrap();
     tokio::spawn(node.state_machine(Owned::default(), run).1);
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     assert_failed(&group, "serde has skipped the field `owner`");
 
     // Only a later state has the fault.
@@ -266,7 +266,7 @@ async fn a_state_that_no_snapshot_can_restore_loses_nothing() {
         commands: 0,
     };
     tokio::spawn(node.state_machine(state(), run).1);
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let client = group.client(1);
     let mut session = group.until(client.session()).await.unwrap();
     for _ in 0..5 {

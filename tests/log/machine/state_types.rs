@@ -49,7 +49,7 @@ async fn try_snapshot(state: impl State) -> Result<Bytes, String> {
     let mut group = Group::new(1, limits());
     let node = group.nodes.get_mut(&1).unwrap();
     tokio::spawn(node.state_machine(Some(state), |_, _| "").1);
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     if let Some((_, error)) = group.failures.pop() {
         return Err(error.to_string());
     }
@@ -68,7 +68,7 @@ async fn try_snapshot(state: impl State) -> Result<Bytes, String> {
 /// The state that a node restores, or the error with which it stops.
 async fn restore<T: State>(snapshot: Bytes) -> Result<T, String> {
     let mut group = Group::new(1, limits());
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let client = group.client(1);
     let index = group.until(client.propose(Session::open())).await.unwrap();
     group.until(client.compact(index, snapshot)).await.unwrap();

@@ -29,7 +29,7 @@ async fn proposals_and_reads_do_not_wait_for_a_snapshot_write() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_is_given_up_if_its_only_part_finds_the_disk_full() {
     let mut group = Group::new(1, LogLimits::default());
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let (client, trouble) = (group.client(1), Rc::clone(&group.nodes[&1].store().trouble));
     trouble.borrow_mut().fails = Some(LogStoreError::Full);
     let mut compacting = pin!(client.compact(1, vec![7; 100_000]));
@@ -43,7 +43,7 @@ async fn a_snapshot_is_given_up_if_its_only_part_finds_the_disk_full() {
 async fn a_nearly_full_disk_refuses_a_snapshot_that_does_not_fit() {
     let mut group = Group::new(1, LogLimits::default());
     group.nodes[&1].store().trouble.borrow_mut().room_left = Some(1_000);
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let client = group.client(1);
     for (len, result) in [(1_001, Err(CompactError::Full)), (1_000, Ok(()))] {
         assert_eq!(group.until(client.compact(1, vec![7; len])).await, result);
@@ -54,7 +54,7 @@ async fn a_nearly_full_disk_refuses_a_snapshot_that_does_not_fit() {
 async fn a_nearly_full_disk_keeps_no_trailing_entries_unless_purging_is_disabled() {
     for (trailing, purged) in [(1 << 20, 2), (u64::MAX, 0)] {
         let mut group = Group::new(1, LogLimits::default().trailing(trailing));
-        group.run(ms(100)).await;
+        group.run(ms(200)).await;
         let client = group.client(1);
         let index = group.until(client.propose("x")).await.unwrap();
         group.until(client.compact(index, "state")).await.unwrap();
@@ -139,7 +139,7 @@ async fn a_stopped_node_waits_for_a_slow_flush_but_not_for_one_that_hangs() {
 #[tokio::test(start_paused = true)]
 async fn a_node_stops_although_its_disk_is_full() {
     let mut group = Group::new(1, LogLimits::default());
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let client = group.client(1);
     let trouble = Rc::clone(&group.nodes[&1].store().trouble);
     trouble.borrow_mut().fails = Some(LogStoreError::Full);

@@ -19,7 +19,7 @@ async fn restarted(nodes: u64) -> Group {
     let mut group = Group::new(nodes, LogLimits::default());
     let node = group.nodes.get_mut(&1).unwrap();
     tokio::spawn(node.state_machine(0, count).1);
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let client = group.client(1);
     let mut session = group.until(client.session()).await.unwrap();
     for _ in 0..500 {

@@ -71,7 +71,12 @@ fn invalid_limits_are_refused_with_name_value_and_rule() {
         assert_eq!(refused.to_string(), format!("{value}: {rule}"));
         assert!(matches!(refused, StartError::Limit { .. }), "{refused:?}");
         let now = std::time::Instant::now();
-        let core = Replication::new(config(1, 3), limits, Recovered::default(), now);
+        let core = Replication::new(
+            config(1, 3).first_term(1),
+            limits,
+            Recovered::default(),
+            now,
+        );
         assert_eq!(core.unwrap_err(), refused);
         assert_eq!(limits.check(), Err(refused));
     }

@@ -453,7 +453,7 @@ async fn proposals_are_applied_on_every_node_in_the_same_order() {
 async fn an_unpolled_sole_voter_leads_until_a_second_voter_joins() {
     let (traced, _guard) = support::traces::listen(tracing::Level::INFO);
     let mut group = Group::new(1, LogLimits::default());
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let leadership = group.nodes[&1].leadership();
     let mut job = std::pin::pin!(leadership.run(|_| std::future::pending::<()>()));
     assert!(futures::poll!(job.as_mut()).is_pending());
@@ -685,7 +685,7 @@ fn raft_is_send_and_its_clients_are_send_and_sync() {
 async fn a_state_machine_that_is_ahead_of_its_log_is_refused_with_the_reason() {
     let mut group = Group::new(1, LogLimits::default());
     let mut applied = group.nodes.get_mut(&1).unwrap().applied(21);
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     let client = group.client(1);
     let refused = Err(ClientError::AheadOfLog { applied: 21 });
     for _ in 0..30 {

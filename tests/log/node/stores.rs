@@ -412,7 +412,7 @@ fn any_recovered_state_gives_a_working_node_or_an_error() {
                     recovered.terms = run.into_iter().copied().collect();
                     recovered.last = last;
                     let what = format!("{recovered:?}");
-                    let config = config(1, 1);
+                    let config = config(1, 1).first_term(1);
                     let limits = LogLimits::default();
                     let Ok(mut node) = Replication::new(config, limits, recovered, now) else {
                         refused += 1;

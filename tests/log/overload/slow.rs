@@ -118,7 +118,7 @@ async fn a_snapshot_over_a_slow_link_is_sent_once_and_the_leader_stays() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_is_complete_before_the_log_has_grown_by_half_its_size() {
     let mut group = Group::new(1, LogLimits::default());
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     group.nodes[&1].store().trouble.borrow_mut().flush_time = ms(20);
     let client = group.client(1);
     let index = group.until(client.propose("x")).await.unwrap();

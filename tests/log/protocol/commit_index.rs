@@ -56,7 +56,13 @@ impl Three {
         let now = Instant::now();
         let node = |id| {
             let limits = LogLimits::default();
-            Replication::new(config(id, 3), limits, Recovered::default(), now).unwrap()
+            Replication::new(
+                config(id, 3).first_term(1),
+                limits,
+                Recovered::default(),
+                now,
+            )
+            .unwrap()
         };
         let mut three = Self {
             now,
@@ -268,6 +274,9 @@ async fn followers_apply_entries_before_the_next_heartbeat() {
 async fn a_proposal_completes_only_after_its_entry_is_applied() {
     let raft = Raft::new(config(1, 1), LogLimits::default(), MemoryLog::new()).unwrap();
     let mut nodes = [raft];
+    while nodes[0].log().commit() == 0 {
+        nodes[0].next().await;
+    }
     let (client, mut machine) = (nodes[0].client(), nodes[0].applied(0));
     let mut settle = |what: &mut dyn FnMut(&mut Context<'_>)| {
         let mut cx = Context::from_waker(std::task::Waker::noop());

@@ -41,7 +41,7 @@ impl Nodes {
     fn start(&mut self, id: u64, listed: u64, mut store: MemoryLog<u64>) {
         self.starts += 1;
         let config = Config::with_id(id, 1..=listed).unwrap().can_lead(id == 1);
-        let config = config.seed(self.starts).restore(None);
+        let config = config.seed(self.starts).first_term(1);
         let node = Replication::new(config, LogLimits::default(), store.recovered(), self.now);
         self.all.insert(id, (node.unwrap(), store));
     }

@@ -1,17 +1,14 @@
 //! A voter comes back with an empty disk: it gets the log and its vote again.
 
-use std::cell::Cell;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use streamraft::raft::{LogLimits, MemoryLog, Raft, RaftMessage, Recovered, Replication};
+use streamraft::raft::{LogLimits, LogStore, MemoryLog, RaftMessage, Recovered, Replication};
 use streamraft::sim::{Cluster, Conditions, Failure, LogInput, LogNode, World};
-use streamraft::{Command, Config, MessageKind};
+use streamraft::{Command, Config, MessageKind, MsgRouter};
 
 use crate::ms;
 use crate::protocol::one::One;
 use support::seeds::seeds;
-use support::traces::listen;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -87,28 +84,6 @@ fn entries_survive(cluster: &mut Cluster<LogNode<u64>>) -> Result<(), Failure> {
 }
 
 #[test]
-fn a_voter_that_was_late_for_the_founding_cannot_vote_from_a_new_disk() {
-    for seed in seeds(4) {
-        let is_new = Rc::new(Cell::new(true));
-        let is_founding = Rc::clone(&is_new);
-        let mut cluster = Cluster::logs(1..=3_u64)
-            .config(move |config| match is_founding.get() {
-                true => config.bootstrap(),
-                false => config,
-            })
-            .build(seed)
-            .unwrap();
-        cluster.isolate(&3);
-        cluster.run(ms(2_000)).unwrap();
-        is_new.set(false);
-        cluster.heal();
-        cluster.run(ms(1_000)).unwrap();
-        let kept = entries_survive(&mut cluster);
-        kept.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
-    }
-}
-
-#[test]
 fn a_voter_cannot_vote_from_a_new_disk_after_force_nodes() {
     for seed in seeds(4) {
         let mut cluster = Cluster::logs(1..=6_u64).build(seed).unwrap();
@@ -135,8 +110,12 @@ fn a_forced_cluster_grows_back_whenever_its_survivor_crashes() {
         for id in [2, 3] {
             cluster.wipe(&id).unwrap();
         }
+        cluster.run(ms(1_000)).unwrap();
         let force = Command::ForceNodes(vec![1]);
-        cluster.ask(&1, LogInput::Command(force)).unwrap();
+        assert_eq!(
+            cluster.ask(&1, LogInput::Command(force)).unwrap(),
+            Some(true)
+        );
         if seed % 2 == 0 {
             let regrow = Command::SetNodes(vec![1, 2, 3]);
             cluster.ask(&1, LogInput::Command(regrow)).unwrap();
@@ -238,21 +217,29 @@ fn answer(
 }
 
 #[test]
-fn a_late_founder_keeps_the_disk_from_which_it_answered_first() {
+fn a_late_voter_keeps_the_disk_from_which_it_answered_first() {
     let limits = LogLimits::default();
-    let mut node = One::tuned(5, MemoryLog::new(), limits, |config| {
-        config.bootstrap().restore(None)
-    });
-    let founders = [(2, 102), (3, 103)];
+    let mut node = One::tuned(3, MemoryLog::new(), limits, |config| config.restore(None));
     let membership = |node: &One| node.raft.state().hard_state().membership().clone();
-    let mut said = node.settle();
-    for _ in 0..1_000 {
-        if membership(&node).version.number > 1 {
-            break;
+    let run_until = |node: &mut One, voters: &[(u64, u32)], number| {
+        let mut said = node.settle();
+        for _ in 0..1_000 {
+            if membership(node).version.number >= number {
+                break;
+            }
+            said.extend(node.wait(ms(1)));
+            said = answer(node, &said, voters);
         }
-        said.extend(node.wait(ms(1)));
-        said = answer(&mut node, &said, &founders);
-    }
+        said
+    };
+    run_until(&mut node, &[(2, 102), (3, 103)], 2);
+    // The disks of the two forced voters are unknown.
+    let mut node = node.restart();
+    node.wait(ms(200));
+    let force = Command::ForceNodes(vec![1, 2, 3, 4, 5]);
+    node.raft.command(node.now, force).unwrap();
+    let founders = [(2, 102), (3, 103)];
+    let mut said = run_until(&mut node, &founders, 3);
     assert_eq!(membership(&node).disks[3..], [0, 0]);
     // Node 4 answers before there is a quorum, and loses its disk at once.
     answer(&mut node, &said, &[(4, 104), (4, 204)]);
@@ -261,36 +248,90 @@ fn a_late_founder_keeps_the_disk_from_which_it_answered_first() {
         said.extend(node.wait(ms(1)));
         assert_ne!(membership(&node).disks.get(3), Some(&204));
     }
-    assert!(membership(&node).version.number > 2, "it lists the disk");
+    assert!(membership(&node).version.number > 3, "it lists the disk");
 }
 
-#[tokio::test(start_paused = true)]
-async fn only_a_replication_with_peers_warns_that_restore_is_missing() {
-    let (log, _guard) = listen(tracing::Level::WARN);
-    let of = |size| Config::with_id(1_u64, 1..=size).unwrap();
-    let start = |config, hard_state| {
-        let mut recovered = Recovered::default();
-        recovered.hard_state = hard_state;
-        Replication::new(config, LogLimits::default(), recovered, Instant::now()).unwrap()
-    };
-    let saved = |config| Some(start(config, None).state().hard_state().clone());
-    let (with_disk, without_disk) = (saved(of(3).restore(None)), saved(of(3)));
-    for (config, hard_state, warnings) in [
-        (of(2), None, 1),
-        (Config::join(1), None, 1),
-        (of(3), with_disk.clone(), 1),
-        (of(3), without_disk, 1),
-        (of(1), None, 0),
-        (of(3).restore(None), None, 0),
-        (of(3).restore(None), with_disk, 0),
-    ] {
-        log.take();
-        let case = format!("{config:?} with {hard_state:?}");
-        start(config, hard_state);
-        let count = log.count("`Config::restore` was not called");
-        assert_eq!(count, warnings, "{case}");
+/// Runs three nodes with immediate flushes for five seconds, while one of them may be unreachable.
+fn run_plain(
+    nodes: &mut [(Replication<usize>, MemoryLog<usize>)],
+    now: &mut Instant,
+    cut_off: Option<usize>,
+) {
+    for _ in 0..500 {
+        *now += ms(10);
+        let mut mail = Vec::new();
+        for (from, (node, store)) in nodes.iter_mut().enumerate() {
+            node.handle_timeout(*now);
+            node.write_to(store);
+            if node.wants_flush() {
+                node.begin_flush(*now);
+                node.flushed_at(*now);
+            }
+            while let Some(output) = node.poll_output() {
+                if let MsgRouter::ToNode(to, message) = output {
+                    mail.push((from, to, message));
+                }
+            }
+            let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());
+            node.read_from(store, cx).unwrap();
+        }
+        for (from, to, message) in mail {
+            if cut_off != Some(from) && cut_off != Some(to) {
+                nodes[to].0.receive(*now, &from, message);
+            }
+        }
     }
-    log.take();
-    let _node = Raft::new(of(3), LogLimits::default(), MemoryLog::new()).unwrap();
-    assert_eq!(log.take(), [""; 0]);
+}
+
+#[test]
+fn a_replication_with_a_plain_config_keeps_a_committed_entry_when_a_disk_is_lost() {
+    let start = |id, now| {
+        let (config, mut store) = (Config::with_id(id, 0..3).unwrap(), MemoryLog::new());
+        let node = Replication::new(config, LogLimits::default(), store.recovered(), now);
+        (node.unwrap(), store)
+    };
+    let mut now = Instant::now();
+    let mut nodes = [0, 1, 2].map(|id| start(id, now));
+    run_plain(&mut nodes, &mut now, None);
+    let leads = |id: &usize| nodes[*id].0.state().lease().is_some();
+    let leader = (0..3).find(leads).unwrap();
+    let (loser, laggard) = ((leader + 1) % 3, (leader + 2) % 3);
+    let index = nodes[leader].0.propose(b"x = 1").unwrap();
+    let term = nodes[leader].0.term_at(index);
+    run_plain(&mut nodes, &mut now, Some(laggard));
+    assert_eq!(nodes[leader].0.commit(), index);
+    nodes[loser] = start(loser, now);
+    for cut_off in [Some(leader), None, None] {
+        run_plain(&mut nodes, &mut now, cut_off);
+    }
+    for (node, _) in &nodes {
+        assert!(node.commit() >= index && node.term_at(index) == term);
+    }
+}
+
+#[test]
+fn a_replication_refuses_a_seed_without_a_first_term() {
+    let start = |config| {
+        Replication::new(
+            config,
+            LogLimits::default(),
+            Recovered::default(),
+            Instant::now(),
+        )
+    };
+    let config = Config::with_id(1_u64, 1..=3).unwrap().seed(7);
+    let error = start(config.clone()).unwrap_err().to_string();
+    assert!(
+        error.starts_with("seed: 7:") && error.contains("set first_term"),
+        "{error}"
+    );
+    let disk = |term| {
+        start(config.clone().first_term(term))
+            .unwrap()
+            .state()
+            .hard_state()
+            .disk()
+    };
+    assert_eq!(disk(5), disk(5));
+    assert_ne!(disk(5), disk(6));
 }

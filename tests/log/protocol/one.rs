@@ -7,7 +7,8 @@ use streamraft::raft::{
     MemoryLog, RaftMessage, Replication,
 };
 use streamraft::{
-    Config, LogPosition, MembershipVersion, Message, MessageKind, MsgRouter, NodeType,
+    Config, HardState, LogPosition, Membership, MembershipVersion, Message, MessageKind, MsgRouter,
+    NodeType,
 };
 
 use crate::ms;
@@ -60,7 +61,10 @@ impl One {
         let config = config
             .election_timeout(ELECTION_TIMEOUT)
             .heartbeat_interval(ms(40))
-            .seed(1);
+            .seed(1)
+            .first_term(1)
+            // Without an id for the disk, a test can play the peers without founding a cluster. `restore(None)` gives it one.
+            .restore(HardState::new(0, None, Membership::initial(1..=nodes)));
         let raft = Replication::new(tune(config), limits, store.recovered(), now).unwrap();
         Self {
             raft,

@@ -192,7 +192,7 @@ async fn json_values_are_stored_in_commands_and_snapshots() {
 #[tokio::test(start_paused = true)]
 async fn a_log_of_the_other_api_stops_the_node_instead_of_being_skipped() {
     let mut group = Group::new(1, LogLimits::default());
-    group.run(ms(100)).await;
+    group.run(ms(200)).await;
     group.until(group.client(1).session()).await.unwrap();
     let bank = start::<Bank>(&mut group, 1);
     group.until(bank.ended()).await;

@@ -1,9 +1,9 @@
 //! The bounds of a run with logs.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use streamraft::raft::LogLimits;
-use streamraft::{Command, Config};
+use streamraft::{Command, Config, Election};
 
 use crate::log::judge::Sight;
 use crate::view::TICK;
@@ -111,9 +111,10 @@ impl Bounds {
         } else {
             Config::join(node)
         };
-        // Only a node with a store gives its disk an id.
+        // A disk needs an id only if it can be swapped. Without one, the search need not found the cluster first.
         let config = if self.swaps.is_empty() {
-            config
+            let blank = Election::new(config.clone(), Instant::now()).expect("good settings");
+            config.restore(blank.state().hard_state().clone())
         } else {
             config.restore(None)
         };
@@ -125,6 +126,7 @@ impl Bounds {
             .max_clock_drift(1.0 - 1.99 / f64::from(TIMEOUT))
             .can_lead(!self.tie_breakers.contains(&node))
             .seed(starts.into())
+            .first_term(1)
     }
 
     /// The limits of all nodes. A log keeps no entries that its snapshot covers.

@@ -91,7 +91,6 @@ pub(crate) fn starter(program: &Path, folder: &Path, clocks: &Rc<RefCell<Clocks>
             let at = reached_at(node, peer);
             command.args(["--peer", &format!("{peer}={at}:{PORT}")]);
         }
-        command.args((life == 1).then_some("--bootstrap"));
         command.arg("--data").arg(disk(&folder, node));
         command.arg("--file").arg(file_in(&folder));
         command

@@ -235,7 +235,9 @@ fn operator_commands_report_what_they_did() {
     let (code, _, errors) = run(&["members", "remove", "1"]);
     assert_eq!(code, Some(1));
     assert!(errors.contains("bad_members"), "{errors}");
-    assert_eq!(run(&["recover", "1"]).1, "the members are now [1]\n");
+    let (code, _, errors) = run(&["recover", "1"]);
+    assert_eq!(code, Some(1));
+    assert!(errors.contains("the majority is not lost"), "{errors}");
     let backup = folder.join("backup");
     let backup = backup.to_str().unwrap();
     let (code, out, errors) = run(&["backup", backup]);

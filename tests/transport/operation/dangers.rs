@@ -10,13 +10,13 @@ use super::status_log::assert_count;
 use super::world::{Kind, WITNESS, World};
 
 #[tokio::test(start_paused = true)]
-async fn every_kind_of_node_warns_once_if_it_is_restored_with_bootstrap() {
+async fn only_groups_warn_once_if_they_are_restored_with_bootstrap() {
     let saved = HardState::new(7, None, Membership::initial([1_u64]));
     let plain = Config::with_id(1, [1]).unwrap();
     for (config, saved, warnings) in [
         (plain.clone().bootstrap(), None, 0),
         (plain.clone(), Some(saved.clone()), 0),
-        (plain.bootstrap(), Some(saved), 3),
+        (plain.bootstrap(), Some(saved), 1),
     ] {
         let (log, _guard) = listen(Level::WARN);
         let mut store = MemoryLog::new();

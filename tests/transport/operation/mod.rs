@@ -1,6 +1,7 @@
 //! What an operator needs from a node: its status log, the stream of leaders, and the wait for a change of the voters.
 
 mod dangers;
+mod defaults;
 mod dropouts;
 mod leaders;
 mod procedures;

@@ -35,6 +35,7 @@ async fn forced_voters_show_only_as_the_target_until_they_are_saved() {
     let (survivor, node) = (rest[0], world.node(rest[0]));
     world.kill(leader);
     world.kill(rest[1]);
+    sleep(ms(3_000)).await;
     world.lock().save_ms.insert(survivor, 200);
     node.handle
         .send(Command::ForceNodes(vec![survivor]))

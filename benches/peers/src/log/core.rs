@@ -3,8 +3,8 @@
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use streamraft::MsgRouter;
 use streamraft::raft::{LogLimits, LogStore, MemoryLog, Recovered, Replication};
+use streamraft::{Config, MsgRouter};
 
 use super::{Machine, Polled, Proposal};
 use crate::election::core::configs;
@@ -56,8 +56,8 @@ impl Nodes {
     /// Starts a cluster whose first node leads.
     pub fn led(nodes: u64) -> Self {
         let now = Instant::now();
-        let node = |config| Node {
-            raft: Replication::new(config, LogLimits::default(), Recovered::default(), now)
+        let node = |config: Config<u64>| Node {
+            raft: Replication::new(config.first_term(1), LogLimits::default(), Recovered::default(), now)
                 .expect("good settings"),
             store: MemoryLog::new(),
             machine: Machine::default(),

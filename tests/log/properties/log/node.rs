@@ -9,7 +9,9 @@ use streamraft::raft::{
     Batch, ClientError, Entry, LogLimits, LogStore, MemoryLog, RaftMessage, Read, Replication,
     Snapshot, SnapshotPart, Write,
 };
-use streamraft::{Config, MembershipVersion, Message, MessageKind, MsgRouter};
+use streamraft::{
+    Config, HardState, Membership, MembershipVersion, Message, MessageKind, MsgRouter,
+};
 
 use super::script::{Damage, Setup};
 
@@ -37,7 +39,11 @@ pub(crate) struct Node {
 fn config(id: u8, setup: Setup, starts: u8) -> Config<u8> {
     let config = Config::with_id(id, 1..=(setup.voters % 3).max(id - 1) + 1);
     let config = config.expect("good ids");
+    // The disk has no id, so that the scripts can play the peers without founding a cluster.
+    let saved = HardState::new(0, None, Membership::initial(config.nodes().to_vec()));
     config
+        .restore(saved)
+        .first_term(1)
         .election_timeout(Duration::from_millis(150))
         .heartbeat_interval(Duration::from_millis(40))
         .seed(starts.into())

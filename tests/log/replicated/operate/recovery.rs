@@ -285,20 +285,21 @@ async fn an_old_member_rejoins_unless_its_state_has_writes_that_the_cluster_has_
 
 #[tokio::test]
 #[ignore = "second level: `tests/long` runs it"]
-async fn after_force_nodes_the_cluster_grows_only_at_a_start_without_that_call() {
+async fn after_force_nodes_the_cluster_grows_only_at_the_next_start() {
     let Some(mut site) = Site::founded("abc").await else {
         return;
     };
     site.lose("bc").await;
     site.start_all("bc").await;
-    for _ in 0..2 {
-        site.stop("a").await;
-        let mut survivor = site.open('a').await;
-        let force = Command::ForceNodes(vec![NodeId::new("a").unwrap()]);
-        survivor.send(force).await.unwrap();
-        site.nodes.insert('a', Running::new(survivor));
-        site.write('a').await;
-    }
+    site.stop("a").await;
+    let mut survivor = site.open('a').await;
+    let force = Command::ForceNodes(vec![NodeId::new("a").unwrap()]);
+    let refusal = survivor.send(force.clone()).await;
+    assert_eq!(refusal, Err(streamraft::Error::JustStarted));
+    skip(OUTAGE).await;
+    survivor.send(force).await.unwrap();
+    site.nodes.insert('a', Running::new(survivor));
+    site.write('a').await;
     skip(2 * OUTAGE).await;
     site.logs("restart it without that call").await;
     assert_eq!(site.voters('a'), "a");

@@ -208,6 +208,11 @@ impl<I: Id> Cluster<I> {
         self.members[self.first].view.clone()
     }
 
+    /// A job on the first leader that does nothing. A node that has lost its last job would be unfit.
+    pub(super) fn idle_job(&self) -> streamraft::Terms<I> {
+        self.first_view().named("idle").terms()
+    }
+
     #[track_caller]
     pub(super) fn has_moved(&self) -> bool {
         let leader = self.views().find(|(_, view)| view.is_leader());

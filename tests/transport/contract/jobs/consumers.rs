@@ -59,6 +59,7 @@ pub(super) async fn a_consumer_that_ends_is_reported_once_and_moves_nothing<I: I
 ) {
     for setup in [setup.single(), setup] {
         let cluster = setup.start().await;
+        let _other_job = cluster.idle_job();
         let view = cluster.first_view().named("orders");
         let token = view.token();
         for warnings in [1, 0] {
@@ -250,6 +251,7 @@ pub(super) async fn a_later_job_does_not_hide_a_consumer_that_fails_at_once<I: I
     setup: Setup<I>,
 ) {
     let cluster = setup.start().await;
+    let _other_job = cluster.idle_job();
     let view = cluster.first_view();
     assert!(consume(view.clone(), 0, false).await.is_err());
     sleep(2 * SECOND).await;
@@ -288,6 +290,7 @@ pub(super) async fn a_wait_that_times_out_before_a_job_is_not_reported<I: Id>(se
 
 pub(super) async fn an_input_that_ends_is_reported_once<I: Id>(setup: Setup<I>) {
     let cluster = setup.start().await;
+    let _other_job = cluster.idle_job();
     let terms = cluster.first_view().terms();
     let consumer = terms.flat_map(|term| term.gate(orders().take(3))).count();
     assert!(tokio::time::timeout(5 * SECOND, consumer).await.is_err());

@@ -362,6 +362,7 @@ async fn moves_back<I: Id>(cluster: &Cluster<I>) -> bool {
 
 pub(super) async fn a_healthy_owner_does_not_override_a_failing_job<I: Id>(setup: Setup<I>) {
     let cluster = setup.with_handles().start().await;
+    let _other_job = cluster.idle_job();
     let job = cluster.first_view().each(async |_| panic!("a bad order"));
     assert!(tokio::spawn(job).await.is_err());
     sleep(2 * SECOND).await;
@@ -375,6 +376,7 @@ pub(super) async fn a_healthy_owner_does_not_override_a_failing_job<I: Id>(setup
 
 pub(super) async fn a_job_that_recovers_does_not_override_its_owner<I: Id>(setup: Setup<I>) {
     let cluster = setup.with_handles().start().await;
+    let _other_job = cluster.idle_job();
     let job = cluster.first_view().each(async |_| panic!("a bad order"));
     assert!(tokio::spawn(job).await.is_err());
     cluster.members[cluster.first].set_fit(false);

@@ -81,6 +81,7 @@ pub struct Groups<K, I = NodeId> {
     unconfirmed: Option<K>,
     leaderless: Leaderless<K>,
     /// The stream has returned `None`.
+    was_polled: bool,
     has_ended: bool,
 }
 
@@ -101,6 +102,7 @@ impl<K: Id, I: Id> Groups<K, I> {
             poll_ports_at: None,
             unconfirmed: None,
             leaderless: Leaderless::new(OutageLog::new(config)),
+            was_polled: false,
             has_ended: false,
         })
     }
@@ -279,6 +281,9 @@ impl<K: Id, I: Id> Groups<K, I> {
     }
 
     fn put(&mut self, key: &K, input: Inbound<I>) -> Result<(), Error> {
+        if !self.was_polled && matches!(input, Inbound::FromSelf(Command::ForceNodes(_))) {
+            self.elections.start_listening(now());
+        }
         let result = self.elections.handle(now(), key, input);
         self.on_input();
         result
@@ -345,6 +350,10 @@ impl<K: Id, I: Id> Stream for Groups<K, I> {
         let this = &mut *self;
         if this.has_ended {
             return Poll::Ready(None);
+        }
+        if !this.was_polled {
+            this.was_polled = true;
+            this.elections.start_listening(now());
         }
         this.alarm.register(cx);
         this.confirm_output();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::prelude::*;
 use streamraft::groups::Groups;
+use streamraft::raft::{LogLimits, MemoryLog, Raft};
 use streamraft::store::MemoryStore;
 use streamraft::transport::{Adapter, MemoryNetwork};
 use streamraft::{Command, Config, Error, Leadership, NodeHandle, Term, TinyRaft};
@@ -163,6 +164,25 @@ async fn force_nodes_is_refused_until_the_majority_is_really_gone() {
     let force = Command::ForceNodes(vec![3]);
     nodes[0].handle.send(force).await.unwrap();
     assert!(token(&nodes).await > first);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_time_before_the_first_poll_does_not_allow_force_nodes() {
+    async fn check<N: Stream + Unpin>(mut node: N, force: fn(&mut N) -> Result<(), Error>) {
+        sleep(5 * SECOND).await;
+        assert_eq!(force(&mut node), Err(Error::JustStarted));
+        sleep(5 * SECOND).await;
+        let _ = timeout(SECOND / 2, node.by_ref().count()).await;
+        assert_eq!(force(&mut node), Err(Error::JustStarted));
+        let _ = timeout(SECOND, node.by_ref().count()).await;
+        assert_eq!(force(&mut node), Ok(()));
+    }
+    check(TinyRaft::new(config(1)).unwrap(), |it| it.force_nodes([1])).await;
+    let raft = Raft::new(config(1), LogLimits::default(), MemoryLog::new());
+    check(raft.unwrap(), |it| it.force_nodes([1])).await;
+    let mut groups = Groups::new(&config(1)).unwrap();
+    groups.insert(0_u64, config(1)).unwrap();
+    check(groups, |it| it.force_nodes(&0, [1])).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -47,7 +47,7 @@ pub(super) fn config(
     bundle: &[u8],
     is_plain: bool,
 ) -> Result<ClientConfig, RegisterError> {
-    let is_on = |key| settings.option(key, "write true or false", flag) == Some(true);
+    let is_on = |key| settings.option(key, "write true or false", parse_bool) == Some(true);
     let file = |_: &str| certificates(bundle);
     let text = |text: &str| certificates(text.as_bytes());
     let bundle = settings.option("ca_bundle", "specify a readable file in PEM format", file);

@@ -53,6 +53,7 @@ const REPLICA: &[Row] = &[
     ("listen", "[HOST:]PORT", "Where this replica listens for the other replicas [default: a free port]"),
     ("service", "URL", "Where clients reach this replica"),
     ("promise", "DURATION", "How long standbys wait for a silent leader [default: 500ms]"),
+    ("new-cluster", "DATE", "Today's date, such as 2027-01-04, if the service has never run. Its first start then does not wait for one lifetime"),
     ("can-lead", "BOOL", "Whether this replica may lead [default: true]"),
     ("no-proxies", "", "No proxy or NAT stands between the replicas, so a closed connection proves that the leader has exited"),
 ];

@@ -184,6 +184,7 @@ fn checked(config: &ReplicaConfig) -> Result<ReplicaConfig, ReplicaError> {
         return Err(invalid_setting(config.name("peers"), problem));
     }
     config.refuse_secret()?;
+    config.permission()?;
     config.warn_if_recovering();
     config.warn_if_unexpanded();
     config.drain_timeout = config.limited_drain_timeout();

@@ -74,7 +74,7 @@ class Replica:
             check(libc.mount(bytes(service.hosts_file), b"/etc/hosts", None, BIND, None))
 
         peers = ",".join(f"orders-{number}.orders:7000" for number in range(service.size))
-        settings = {"ORDERS_PEERS": peers, "ORDERS_DATA_DIR": str(service.folder), "POD_NAME": self.name}
+        settings = {"ORDERS_PEERS": peers, "ORDERS_DATA_DIR": str(service.folder), "POD_NAME": self.name, "ORDERS_PEERS_SECRET": "none"}
         with open(service.folder / f"{self.name}.log", "a") as log:
             self.process = subprocess.Popen(
                 [service.program], env={**os.environ, **settings}, stdout=subprocess.PIPE, stderr=log, preexec_fn=enter

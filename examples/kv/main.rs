@@ -65,8 +65,8 @@
 //! and resumes when there is space. After any other disk error, the process prints the reason and exits with status 1.
 //! On Ctrl-C or SIGTERM, the node finishes the requests in progress, hands leadership over, and exits.
 //!
-//! There is no encryption and no authentication, so use it in a trusted network only. The example `node` shows TLS between nodes: one more
-//! line in `connect` of `serve.rs`.
+//! Clients are not authenticated, so use it in a trusted network only. Nodes that listen beyond loopback need the variable `PEERS_SECRET`:
+//! `none`, or a shared secret if you build with `--features streamraft/tls`.
 //!
 //! # The parts
 //!

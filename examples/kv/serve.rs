@@ -172,12 +172,15 @@ fn connect(args: &Serve, limits: LogLimits, http: SocketAddr) -> Result<Connecti
         None if http.ip().is_unspecified() => String::new(),
         None => http.to_string(),
     };
-    let mesh = Mesh::builder(&args.cluster, args.id)
+    let mut mesh = Mesh::builder(&args.cluster, args.id)
         .carrying::<RaftMessage<u64>>()
         .max_frame_len(limits.frame_len())
         .listen(args.listen)
         .service(service)
         .peers(peers.map(|peer| (peer.id, peer.mesh.as_str())));
+    if let Ok(secret) = std::env::var("PEERS_SECRET") {
+        mesh = mesh.secret(secret);
+    }
     Ok(mesh.build()?)
 }
 

@@ -19,6 +19,9 @@ pub(crate) async fn open(args: &Args) -> Result<Mesh, Failure> {
         let tls = MeshTls::from_pem_files(folder.join("ca.pem"), own("pem"), own("key"))?;
         builder = builder.tls(tls);
     }
+    if let Ok(secret) = std::env::var("PEERS_SECRET") {
+        builder = builder.secret(secret);
+    }
     if args.no_proxies {
         builder = builder.no_proxies();
     }

@@ -33,8 +33,8 @@
 //!
 //! With `--tls DIR` every connection is encrypted, and both sides show a certificate: `DIR/ca.pem` is the certificate authority
 //! of the cluster, `DIR/ID.pem` and `DIR/ID.key` belong to the node. The example `certs` makes such a directory. A peer without a
-//! valid certificate for its id is refused, and standard error names it. **Without `--tls`** there is neither encryption nor
-//! authentication, so use that only in a trusted network.
+//! valid certificate for its id is refused, and standard error names it. **Without `--tls`** a node that listens beyond
+//! loopback needs the variable `PEERS_SECRET`: a shared secret, or `none` in a trusted network.
 
 mod connections;
 mod order;

@@ -95,9 +95,13 @@ impl Options {
             .handshake_timeout(self.election_timeout)
             .idle_timeout(3 * self.election_timeout)
             .backoff(least, self.election_timeout);
-        let mesh = self.peers.iter().fold(mesh, |mesh, peer| {
+        let mut mesh = self.peers.iter().fold(mesh, |mesh, peer| {
             mesh.peer(peer.id.clone(), peer.at.clone())
         });
+        // Needed beyond loopback. `none` trusts the network.
+        if let Ok(secret) = std::env::var("PEERS_SECRET") {
+            mesh = mesh.secret(secret);
+        }
         Ok(mesh.build()?)
     }
 }

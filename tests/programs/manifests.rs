@@ -41,6 +41,25 @@ fn verify(file: &str, program: &str) -> String {
     unit
 }
 
+#[test]
+fn a_shipped_peer_list_has_a_real_secret_and_no_permission() {
+    for file in [
+        BANK,
+        "examples/service/statefulset.yaml",
+        "examples/service/orders.service",
+    ] {
+        let text = read(file);
+        let lines = text.lines().filter(|it| !it.trim_start().starts_with('#'));
+        let settings: String = lines.collect();
+        assert!(settings.contains("_PEERS_SECRET"), "{file}");
+        assert!(text.contains("openssl rand -hex 32"), "{file}");
+        assert!(
+            !settings.contains("none") && !settings.contains("NEW_CLUSTER"),
+            "{file}"
+        );
+    }
+}
+
 const BANK: &str = "examples/bank/statefulset.yaml";
 
 fn read(file: &str) -> String {

@@ -420,7 +420,7 @@ async fn a_replica_listens_on_ipv6_and_ipv4() {
     let folder = Folder::new();
     let peers = [format!("a=10.0.0.1:{port}"), "b=127.0.0.1:1".to_owned()];
     let config = ReplicaConfig::new("orders", peers, &*folder).id("a");
-    let _member = Replica::new(config).expect("good settings");
+    let _member = Replica::new(config.peers_secret("none")).expect("good settings");
     TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("over IPv4");
     if std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
         TcpStream::connect((Ipv6Addr::LOCALHOST, port)).expect("over IPv6");

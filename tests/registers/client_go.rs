@@ -97,7 +97,7 @@ async fn both_wait_for_each_other(server: &Server) {
 }
 
 async fn edits_by_hand(server: &Server) {
-    create(server, "edited", &json!({}));
+    crate::leaders::prepare(&server.address("edited")).await;
     let promise = [("ORDERS_PROMISE", "15s".to_owned())];
     let replica = Running::with_variables(&server.address("edited"), &promise);
     replica.says(WORKS).await;

@@ -68,7 +68,7 @@ fn a_leader_on_postgres_can_be_dropped_outside_and_after_its_runtime() {
         let runtime = Runtime::new().unwrap();
         let mut program = None;
         runtime.block_on(async {
-            let config = ReplicaConfig::named(name).listen("127.0.0.1:0");
+            let config = ReplicaConfig::named(name).listen("127.0.0.1:0").new_cluster("always");
             let register = open(&address, name).unwrap();
             let replica = Replica::with_register(&config.lifetime(500 * STEP), register).unwrap();
             let (leadership, never) = (replica.leadership(), std::future::pending::<()>);

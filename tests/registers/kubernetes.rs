@@ -64,7 +64,7 @@ async fn a_lease_is_a_register() {
         .await;
     schedules::a_crash_skips_no_time_and_repeats_at_most_the_last(&server.address("timed")).await;
     a_value_need_not_be_text(&server).await;
-    kubectl_shows_the_leader_and_a_manifest_is_an_empty_value(&server).await;
+    kubectl_shows_the_leader_and_a_blank_lease_has_no_value(&server).await;
     a_foreign_lease_and_missing_rights_have_a_cure(&server).await;
     client_go::a_replica_waits_for_a_holder_and_releases_the_lease(&server).await;
     replicas_share_a_lease_that_names_the_leader(&server).await;
@@ -90,16 +90,14 @@ async fn a_value_need_not_be_text(server: &Server) {
     assert_eq!((Some(found.version), found.value), (version, vec![0, 255]));
 }
 
-async fn kubectl_shows_the_leader_and_a_manifest_is_an_empty_value(server: &Server) {
+async fn kubectl_shows_the_leader_and_a_blank_lease_has_no_value(server: &Server) {
     create(server, "orders", &json!({}));
     let register = open(&server.address("orders"), "orders").unwrap();
-    let found = register.read().await.unwrap().unwrap();
-    assert_eq!(found.value, b"", "nobody leads yet");
+    assert_eq!(register.read().await.unwrap(), None, "a leader may run");
 
-    let swapped = register
-        .swap(Some(found.version), sample("store/record.json"))
-        .await;
-    swapped.unwrap().expect("the newest version");
+    let swapped = register.swap(None, sample("store/record.json")).await;
+    swapped.unwrap().expect("no value");
+    assert_eq!(register.swap(None, vec![1]).await.unwrap(), None);
     let shown = server.kubectl("get lease orders");
     assert!(shown.contains("orders-1.0a1b2c3d"), "{shown}");
     let lease = server.kubectl("get lease orders -o yaml");
@@ -193,7 +191,7 @@ async fn leader(server: &Server, holds: impl Fn(&Value) -> bool) -> usize {
 }
 
 async fn replicas_share_a_lease_that_names_the_leader(server: &Server) {
-    create(server, "shared", &json!({}));
+    leaders::prepare(&server.address("shared")).await;
     let start = |number| {
         Guarded::start(
             own_test(module_path!(), "a_lease_is_a_register")

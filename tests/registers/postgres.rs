@@ -14,7 +14,7 @@ mod traffic;
 use std::time::Duration;
 
 use streamraft::Register;
-use streamraft::register::{check, open};
+use streamraft::register::{Opened, check, open};
 use support::postgres::Server;
 use support::reserved_port::ReservedPort;
 use support::{PATIENCE, until_async};
@@ -41,6 +41,12 @@ async fn session(address: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(address, NoTls).await.unwrap();
     tokio::spawn(connection);
     client
+}
+
+/// Creates the table and an empty value. Returns its version.
+async fn create(register: &Opened) -> String {
+    let created = register.swap(None, Vec::new()).await.unwrap();
+    created.expect("no value")
 }
 
 async fn run(session: &Client, sql: &str) {
@@ -73,22 +79,18 @@ async fn follow(admin: &Client, error: &str) {
 async fn a_row_is_a_register() {
     let server = Server::require("");
     let registers = connect(&address(&server, "test"));
-    // All of them create the table at once. The new row states that there is no leader.
-    let reads = registers.into_iter().map(|register| {
-        tokio::spawn(async move { (register.read().await.unwrap().unwrap().value, register) })
-    });
+    // All of them create the table at once. It has no row, because a dropped table looks the same.
+    let reads = registers
+        .into_iter()
+        .map(|register| tokio::spawn(async move { (register.read().await.unwrap(), register) }));
     let mut registers = Vec::new();
     for read in Vec::from_iter(reads) {
         let (value, register) = read.await.unwrap();
-        assert_eq!(value, b"");
+        assert_eq!(value, None);
         registers.push(register);
     }
     let other = open(&address(&server, "test"), "it's \\ another").unwrap();
-    assert_eq!(
-        other.read().await.unwrap(),
-        None,
-        "it did not create the table"
-    );
+    assert_eq!(other.read().await.unwrap(), None);
     other.swap(None, vec![7]).await.unwrap().unwrap();
 
     let admin = admin(&server).await;
@@ -195,7 +197,7 @@ async fn a_confirmed_write_survives_a_crash_of_a_server_that_may_lose_some() {
     let may_lose = "-c synchronous_commit=off -c wal_writer_delay=10s";
     let server = Server::require(may_lose);
     let register = open(&address(&server, "test"), "orders").unwrap();
-    let mut version = register.read().await.unwrap().unwrap().version;
+    let mut version = create(&register).await;
     for value in 0..10 {
         let swapped = register.swap(Some(version), vec![value]).await.unwrap();
         version = swapped.expect("nobody else writes");
@@ -209,38 +211,29 @@ async fn a_confirmed_write_survives_a_crash_of_a_server_that_may_lose_some() {
 async fn a_dropped_table_says_nothing_about_the_leader() {
     let server = Server::require("");
     let register = open(&address(&server, "test"), "orders").unwrap();
-    register.read().await.unwrap().expect("an empty value");
+    create(&register).await;
     let admin = admin(&server).await;
     let drop = "drop table streamraft_registers";
     admin.batch_execute(drop).await.unwrap();
     assert_eq!(register.read().await.unwrap(), None);
 
-    // A replica that starts after the drop has never seen the table. It can only tell by the connections of the running ones.
-    let is_free = async |name| {
-        run(&admin, drop).await;
-        let new = open(&address(&server, "test"), name).unwrap();
-        new.read().await.unwrap().is_some()
-    };
-    assert!(!is_free("orders").await);
-    assert!(is_free("billing").await);
+    // A starting replica of 0.1 looks for this lock.
+    let presence = "pg_locks where classid = hashtext('streamraft replica')::oid";
+    assert_eq!(count(&admin, presence).await, 1);
+
+    // A replica that starts after the drop has never seen the table, and the leader may have no connection.
     register.close_idle_connections();
-    let sessions = "pg_stat_activity where application_name = 'streamraft'";
-    until_async(PATIENCE, async || count(&admin, sessions).await == 0).await;
-    // How each operation of a released replica begins.
-    let released = session(&address(&server, "test")).await;
-    let statement = "select set_config('streamraft.name', convert_from(decode('6f7264657273', 'hex'), 'UTF8'), true)";
-    run(&released, statement).await;
-    assert!(!is_free("orders").await);
-    run(&released, "select").await;
-    until_async(PATIENCE, async || count(&admin, sessions).await == 0).await;
-    assert!(is_free("orders").await);
+    until_async(PATIENCE, async || count(&admin, presence).await == 0).await;
+    run(&admin, drop).await;
+    let new = open(&address(&server, "test"), "orders").unwrap();
+    assert_eq!(new.read().await.unwrap(), None);
 }
 
 #[tokio::test]
 async fn a_failed_write_leaves_its_value_out_of_the_log_of_the_server() {
     let server = Server::require("");
     let register = open(&address(&server, "test"), "orders").unwrap();
-    let version = register.read().await.unwrap().unwrap().version;
+    let version = create(&register).await;
     let refuse = "create function refuse() returns trigger language plpgsql as $$ begin raise 'frozen'; end $$;
         create trigger refuse before update on streamraft_registers execute function refuse()";
     run(&admin(&server).await, refuse).await;

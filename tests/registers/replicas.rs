@@ -29,7 +29,8 @@ async fn connect(folder: &str) -> Client {
 async fn replica(folder: &str) {
     let database = connect(folder).await;
     let register = format!("postgres://test@/postgres?host={folder}");
-    let replica = Replica::new(ReplicaConfig::with_register("counter", register));
+    let replica =
+        Replica::new(ReplicaConfig::with_register("counter", register).new_cluster("always"));
     let replica = replica.expect("good settings");
     let add = "with fence as (update fence set token = $1 where token <= $1 returning token)
         insert into counts select (select max(number) from counts) + 1, $1, $2 from fence";

@@ -1,7 +1,9 @@
 //! Whole replicas in this process, the programs of the last release, and the data of all releases.
 //! `tests/programs` runs replicas as processes.
 
+mod doubtful_settings;
 mod expiring_state;
+mod first_start;
 mod healthy_state;
 mod incidents;
 mod mistakes;

@@ -104,3 +104,25 @@ fn config_errors_name_the_variable_the_value_and_the_fix() {
         }
     }
 }
+
+#[cfg(unix)]
+#[tokio::test]
+async fn the_files_of_a_log_are_closed_to_other_users() {
+    use std::os::unix::fs::PermissionsExt;
+
+    use streamraft::raft::{DiskLog, LogStore, Snapshot, SnapshotPart};
+
+    let folder = Folder::new();
+    let mut log = DiskLog::open(&*folder, &1_u64, "orders").unwrap();
+    let snapshot = Snapshot::new(streamraft::LogPosition::new(7, 1), 12, 0x52bd_e2d6);
+    log.write_snapshot(&SnapshotPart::new(snapshot, 0, "confidential".into()));
+    log.install_snapshot(&snapshot);
+    std::future::poll_fn(|cx| log.poll_flush(cx)).await.unwrap();
+    let files = folder.read_dir().unwrap().map(Result::unwrap);
+    let files: Vec<_> = files.filter(|it| it.file_name() != "lock").collect();
+    assert!(files.len() >= 4, "{files:?}");
+    for file in files {
+        let mode = file.metadata().unwrap().permissions().mode();
+        assert_eq!(mode & 0o007, 0, "{file:?}");
+    }
+}

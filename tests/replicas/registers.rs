@@ -103,3 +103,25 @@ async fn a_frozen_writer_of_an_earlier_release_blocks_only_writes_and_the_error_
     assert!(swapped.unwrap().is_some());
     assert_eq!(folder.read_dir().unwrap().count(), 2, "with the lock");
 }
+
+#[cfg(unix)]
+#[tokio::test]
+async fn a_file_is_open_only_to_those_who_may_write_its_lock() {
+    use std::os::unix::fs::PermissionsExt;
+
+    for (lock, value) in [
+        (0o644, 0o640),
+        (0o600, 0o600),
+        (0o664, 0o660),
+        (0o666, 0o666),
+    ] {
+        let folder = Folder::new();
+        let file = File::create(folder.join("orders.lock")).unwrap();
+        file.set_permissions(PermissionsExt::from_mode(lock))
+            .unwrap();
+        let path = folder.join("orders");
+        open(&path).swap(None, vec![1]).await.unwrap().unwrap();
+        let mode = path.metadata().unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, value, "{lock:o}");
+    }
+}

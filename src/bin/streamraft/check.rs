@@ -60,7 +60,7 @@ pub(crate) async fn check(settings: &Settings) -> Result<u8, Failure> {
             "allowed; add --name to test one service".to_owned()
         }
         Ok(Value::Missing) => format!(
-            "there is no value yet, so the first start can take {:?}; `streamraft init` avoids that",
+            "there is no value yet, so the first start can take {:?}; `streamraft init` or --new-cluster avoids that",
             inspector.lifetime()
         ),
         Ok(Value::Empty) => "the value is empty, so the first replica leads at once".to_owned(),
@@ -71,6 +71,9 @@ pub(crate) async fn check(settings: &Settings) -> Result<u8, Failure> {
         }
     };
     report("ok", "read", &found);
+    if name.is_some() {
+        inspector.check_doubt().await?;
+    }
     match inspector.test_writes().await {
         Ok((method, latency, warning)) => {
             report("ok", "conditional writes", &format!("tested {method}"));
@@ -185,20 +188,20 @@ pub(crate) async fn init(settings: &Settings) -> Result<u8, Failure> {
         let name = "--confirm-stopped".to_owned();
         return Err(ReplicaError::Setting { name, problem }.into());
     }
-    // Read first, because a store that ignores the condition of a write would overwrite the value.
-    let (outcome, found) = match inspector.read().await {
-        Ok(Value::Missing) => ("now has", inspector.init().await),
-        found => ("already has", found),
-    };
-    let problem = match found {
-        Ok(Value::Empty) => {
+    inspector.check_doubt().await?;
+    let problem = match inspector.init().await {
+        Ok((is_new, Value::Empty)) => {
+            let outcome = if is_new { "now has" } else { "already has" };
             print(format!(
                 "{name:?} {outcome} an empty value, so its first replica leads at once"
             ));
             return Ok(0);
         }
-        Ok(Value::Missing) => {
+        Ok((_, Value::Missing)) => {
             "the register has not stored the value: run `streamraft check`".into()
+        }
+        Ok((true, _)) => {
+            format!("{name:?} got an empty value, which a running replica has replaced")
         }
         Ok(_) => format!(
             "{name:?} already has a value, which was left unchanged: see `streamraft status`"

@@ -62,7 +62,7 @@ const REPLICA: &[Row] = &[
 const PEERS: &[Row] = &[
     ("peers", "LIST", "All replicas as HOST:PORT, separated by commas"),
     ("data-dir", "DIRECTORY", "A directory that survives restarts"),
-    ("peers-secret", "SECRET", "A secret that all replicas share. As an option, it is visible in `ps`"),
+    ("peers-secret", "SECRET", "A secret that all replicas share, or `none` to trust the network. Required beyond loopback. As an option, it is visible in `ps`"),
     ("peers-secret-file", "FILE", "A file with that secret"),
 ];
 
@@ -200,7 +200,7 @@ Example:
   streamraft init --name backup --register s3://jobs --confirm-stopped
 
 A replica that finds no value waits for one lifetime, because the value may have been deleted while a leader still runs. This command
-cannot tell the difference either. If a replica does run, two can lead at once. An existing value is never overwritten.
+cannot tell the difference either. If a replica does run, two can lead at once. A value that a leader has written is never overwritten.
 
 Exit codes:
   0  the value is empty: this command has created it, or it was empty already

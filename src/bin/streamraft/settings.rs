@@ -111,6 +111,10 @@ impl Settings {
 
     /// The name of a variable in an error, as the option if the user has typed that, and in both forms if neither is set.
     pub(crate) fn as_typed(&self, variable: &str) -> String {
+        // The library knows the name only as its cluster.
+        if variable == CLUSTER && self.raw("name").is_some() {
+            return self.as_typed(&self::variable("name"));
+        }
         match option(variable) {
             Some(name) if self.option(&name).is_some() => format!("--{name}"),
             Some(name) if read(variable).is_none() => format!("--{name} or {variable}"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use tokio_postgres::Config;
-use tokio_postgres::config::LoadBalanceHosts;
+use tokio_postgres::config::{LoadBalanceHosts, SslMode};
 use tokio_rustls::rustls::ClientConfig;
 
 use super::connection::Connection;
@@ -112,6 +112,10 @@ impl Dial<'_> {
         config.host(&host.name).port(host.port);
         if let Some(ip) = ip {
             config.hostaddr(ip);
+        }
+        // As in libpq, a variable demands no TLS on a Unix socket.
+        if host.is_unix() && !self.settings.variables_note.is_empty() {
+            config.ssl_mode(SslMode::Disable);
         }
         let connection = Connection::open(config, self.tls.clone()).await?;
         let host = host.clone();

@@ -11,9 +11,10 @@ use tokio::time::timeout;
 
 use super::JobState;
 use crate::register::probe::BoxError;
-use crate::register::{Finding, Opened, Others, Register, Tested, read_shared};
+use crate::register::{Finding, Opened, Others, Tested, read_shared};
 use crate::register_election::progress::COMPLETED;
 use crate::register_election::{Message, Record, ReplicaId, Settings};
+use crate::replica::config::first_read::declare_new;
 use crate::replica::config::invalid_setting;
 use crate::replica::config::promise::promise_for_latency;
 use crate::replica::register::TRIAL_LIFETIME;
@@ -184,10 +185,27 @@ impl Inspector {
         promise_for_latency(latency, settings.longest_promise())
     }
 
-    /// Creates the empty value, unless there is a value. Returns what the register holds afterwards.
-    pub async fn init(&self) -> Result<Value, BoxError> {
-        open(&self.config)?.swap(None, Vec::new()).await?;
-        self.read().await
+    /// Fails if a replica with these settings would be refused, because they are doubtful and would create a service.
+    pub async fn check_doubt(&self) -> Result<(), ReplicaError> {
+        let Some(doubt) = self.config.doubt() else {
+            return Ok(());
+        };
+        // The caller's next operation reports a register that fails.
+        match doubt
+            .allows(&self.register, self.config.service_name())
+            .await
+        {
+            Ok(false) => Err(doubt.refusal()),
+            Ok(true) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Creates the empty value, unless the register knows the service or a setting is doubtful. Returns whether it has written, and
+    /// what the register holds afterwards.
+    pub async fn init(&self) -> Result<(bool, Value), BoxError> {
+        let is_new = self.config.doubt().is_none()
+            && declare_new(&open(&self.config)?, self.config.service_name()).await?;
+        Ok((is_new, self.read().await?))
     }
 
     /// Connects to the leader and the standbys of a record, and asks the leader for heartbeats. Never answers one, so the leader

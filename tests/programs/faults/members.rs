@@ -84,7 +84,10 @@ pub(crate) fn starter(program: &Path, folder: &Path, clocks: &Rc<RefCell<Clocks>
             command.arg(format!("LD_PRELOAD={}", faketime.display()));
             command.arg(format!("FAKETIME={:+}d x{}", clock.days, clock.rate));
         }
-        command.arg("RUST_LOG=info").arg(&program).args(OPTIONS);
+        command
+            .args(["RUST_LOG=info", "PEERS_SECRET=none"])
+            .arg(&program)
+            .args(OPTIONS);
         command.args(["--id", id]);
         command.args(["--listen", &format!("{}:{PORT}", sandbox::address(node))]);
         for peer in (1..=NODES).filter(|peer| *peer != node) {

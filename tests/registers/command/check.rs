@@ -5,6 +5,7 @@ use std::time::Duration;
 use streamraft::Register;
 use streamraft::register::open;
 use support::postgres::Server;
+use support::reserved_port::ReservedPort;
 
 use super::{Shell, address, sql, until};
 use crate::objects::stand_ins;
@@ -196,6 +197,7 @@ fn few_free_connections_cause_a_warning() {
             .contains("ok      connections: 11 of 11 are free")
     });
     // The manual's formula: one job keeps a connection on each of up to four machines.
+    shell.expect(INIT, 0, "");
     let _replicas = ["a", "b", "c", "d", "e"].map(|id| shell.start(id, "--keep sleep 600"));
     shell.await_status("leading", |it| it["standbys"][2].is_object());
     until(|| {
@@ -264,20 +266,70 @@ fn a_slow_store_passes_with_the_promise_that_suits_it() {
 }
 
 #[test]
-fn an_ignored_tls_variable_of_postgres_causes_a_warning() {
-    let server = Server::require("");
-    let address = address(&server, "test");
-    for (variable, option) in [
-        ("PGSSLMODE=require", "sslmode=require"),
-        ("PGSSLROOTCERT=ca.pem", "sslrootcert=ca.pem"),
+fn a_variable_of_libpq_counts_if_it_demands_tls() {
+    let port = ReservedPort::new().unwrap();
+    let server = Server::require(&format!("-h 127.0.0.1 -p {}", port.address().port()));
+    let url = format!("postgres://test@{}/postgres", port.address());
+    let (plain, socket) = (format!("{url}?sslmode=disable"), address(&server, "test"));
+    let both = socket.replace(" port=", ",127.0.0.1 port=");
+    for (address, variable, code, text) in [
+        (
+            &url,
+            "PGSSLMODE=require",
+            1,
+            "The environment adds PGSSLMODE=require",
+        ),
+        (
+            &url,
+            "PGCHANNELBINDING=require",
+            1,
+            "adds PGCHANNELBINDING=require",
+        ),
+        (&url, "PGSSLMODE=requier", 2, "adds PGSSLMODE=requier"),
+        (&url, "PGSSLCRL=list", 2, "PGSSLCRL is not supported"),
+        (
+            &url,
+            "PGSSLROOTCERT=ca.pem",
+            0,
+            "ignored: add sslrootcert=ca.pem",
+        ),
+        (&url, "PGHOST=/missing PGDATABASE=missing", 0, ""),
+        (&plain, "PGSSLMODE=require", 0, ""),
+        (&socket, "PGSSLMODE=require", 0, ""),
+        (&both, "PGSSLMODE=require", 0, ""),
     ] {
-        let warning = format!("{variable} is ignored: add {option} to the address");
-        Shell::new(&address).expect(&format!("{variable} {CHECK}"), 0, &warning);
+        Shell::new(address).expect(&format!("{variable} {CHECK}"), code, text);
     }
-    // As in `psql`, the address takes precedence.
-    let shell = Shell::new(&format!("{address} sslmode=disable"));
-    let output = shell.expect(&format!("PGSSLMODE=require {CHECK}"), 0, "");
-    assert!(!output.contains("PGSSLMODE"), "{output}");
+}
+
+#[test]
+fn no_command_creates_a_service_with_a_doubtful_name() {
+    let shell = Shell::with_file();
+    for command in [
+        "init --confirm-stopped",
+        "check",
+        "run --new-cluster always true",
+    ] {
+        let line = format!("STREAMRAFT_NAME='job # nightly' $S {command}");
+        shell.expect(&line, 2, "STREAMRAFT_NAME: the value contains a comment");
+    }
+    assert_eq!(shell.folder.read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn both_remedies_end_a_first_wait_that_has_begun() {
+    // Without a remedy, this would wait for an hour.
+    let run = "timeout 100 $S run --name job --lifetime 1h";
+    for remedy in [
+        format!("{INIT} && {run} true"),
+        format!("{run} --new-cluster $(date -u +%F) true"),
+    ] {
+        let shell = Shell::with_file();
+        let waiting = shell.start("a", "--lifetime 1h true");
+        shell.await_status("unknown_leader", |_| true);
+        drop(waiting);
+        shell.expect(&remedy, 0, "");
+    }
 }
 
 #[test]

@@ -72,6 +72,7 @@ fn writes(server: &Server) -> u64 {
 fn a_crash_loop_is_counted_through_a_handover_with_one_write_for_each_failure() {
     let server = Server::require("");
     let shell = Shell::new(&address(&server, "test"));
+    shell.expect("$S init --name job --confirm-stopped", 0, "");
     let arguments = "--promise 2s --keep -- sh -c 'echo >> runs; [ $(wc -l < runs) -le 4 ] || sleep 600; exit 3'";
     let first = shell.start("a", arguments);
     shell.await_status("leading", |_| true);
@@ -90,6 +91,7 @@ fn a_crash_loop_is_counted_through_a_handover_with_one_write_for_each_failure() 
 fn a_successful_run_costs_no_extra_write() {
     let server = Server::require("");
     let shell = Shell::new(&address(&server, "test"));
+    shell.expect("$S init --name job --confirm-stopped", 0, "");
     for (mode, per_run) in [("--keep", 0), ("--cron '@every 1s'", 1)] {
         let arguments = format!("{mode} -- sh -c 'echo >> runs'");
         let mut replica = shell.start("a", &arguments);

@@ -29,7 +29,7 @@ fn the_help_has_examples_exit_codes_and_every_setting_of_a_replica() {
     let (_, help) = shell.run("$S run --help");
     // The command has no replicated state to recover.
     for field in asked.take().iter().filter(|it| *it != "recover_from") {
-        let option = format!("--{}", field.replace('_', "-").replace("cluster", "name"));
+        let option = format!("--{}", field.replace('_', "-")).replace("--cluster", "--name");
         assert!(
             help.contains(&option),
             "src/bin/streamraft/options.rs lacks {option}"
@@ -308,6 +308,7 @@ fn a_failing_job_gets_three_attempts_by_default() {
 fn each_time_runs_once_through_a_killed_leader_and_a_rolling_restart() {
     let server = Server::require("");
     let shell = Shell::new(&address(&server, "test"));
+    shell.expect("$S init --name job --confirm-stopped", 0, "");
     // The long promise keeps an overloaded host from causing failovers of its own.
     let arguments = "--promise 2s --cron '@every 4s' --zone Asia/Tokyo \
         sh -c 'echo $STREAMRAFT_TIME >> began; sleep 0.5; echo $STREAMRAFT_TIME >> ended'";
@@ -352,6 +353,7 @@ fn each_time_runs_once_through_a_killed_leader_and_a_rolling_restart() {
 fn a_program_can_be_stopped_gracefully_before_an_outage_ends_the_lease() {
     let server = Server::require("");
     let shell = Shell::new(&address(&server, "test"));
+    shell.expect("$S init --name job --confirm-stopped", 0, "");
     // With this grace period, the notice comes as soon as a write has failed.
     let arguments = "--keep --lifetime 15s --grace 30s --stop-before-expiry \
         sh -c 'trap \"echo stopped >> events; exit\" TERM; echo began >> events; while sleep 0.1; do :; done'";

@@ -153,7 +153,11 @@ fn a_leader_that_cannot_write_or_replace_its_standby_is_explained() {
 fn another_holder_of_a_lease_is_named() {
     let server = servers::Server::start(Kind::Kubernetes);
     let shell = Shell::new(&server.address("job"));
+    crate::kubernetes::create(&server, "job", &serde_json::json!({}));
+    shell.expect("$S status --name job", 1, "no_value");
+    shell.expect("$S check --name job", 0, "there is no value yet");
     shell.expect("$S init --name job --confirm-stopped", 0, "now has");
+    shell.expect("$S status --name job", 1, "free");
     server.kubectl(r#"patch lease job --type merge -p {"spec":{"holderIdentity":"go-1"}}"#);
     shell.expect("$S status --name job", 1, "\"go-1\" holds the Lease");
     shell.await_status("foreign_holder", |_| true);

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::time;
 use tokio_postgres::{Client, NoTls};
 
-use super::{address, admin, assert_cure, count, run, session};
+use super::{address, admin, assert_cure, count, create, run, session};
 use crate::connect;
 
 /// The processor time that this thread spends in a future, in ticks. Other programs do not add to it.
@@ -52,7 +52,7 @@ async fn a_password_is_hashed_outside_the_task_of_the_caller() {
     let address = address(&server, "test:secret");
     let (_, hashing) = work(session(&address)).await;
     let register = open(&address, "orders").unwrap();
-    let version = register.read().await.unwrap().unwrap().version;
+    let version = create(&register).await;
     let sessions = "pg_stat_activity where application_name = 'streamraft'";
     until_async(PATIENCE, async || count(&admin, sessions).await == 0).await;
     let (swapped, used) = work(register.swap(Some(version), vec![1])).await;
@@ -141,7 +141,7 @@ async fn an_operation_is_one_round_trip_and_survives_a_forgotten_connection() {
     let server = Server::require("");
     let (nat, address) = Nat::start(&server).await;
     let register = open(&address, "orders").unwrap();
-    let mut version = Some(register.read().await.unwrap().unwrap().version);
+    let mut version = Some(create(&register).await);
     nat.requests.store(0, SeqCst);
     register.read().await.unwrap();
     version = register.swap(version, vec![1]).await.unwrap();
@@ -241,6 +241,7 @@ async fn overload_costs_no_connection_unless_a_new_one_works() {
     let server = Server::require("");
     let ((nat, address), admin) = (Nat::start(&server).await, admin(&server).await);
     let register = with_last_connection(&admin, &address).await;
+    create(&register).await;
     let write = async || {
         let sql = "select version from app.streamraft_registers";
         let version = admin.query_one(sql, &[]).await.unwrap().get(0);
@@ -273,7 +274,7 @@ async fn a_missing_synchronous_standby_costs_no_connection() {
     let server = Server::require("");
     let (address, admin) = (address(&server, "test"), admin(&server).await);
     let register = with_last_connection(&admin, &address).await;
-    let version = register.read().await.unwrap().unwrap().version;
+    let version = create(&register).await;
     run(&admin, "alter system set synchronous_standby_names = '*'").await;
     run(&admin, "select pg_reload_conf()").await;
     // A commit that waits for the standby holds this lock.

@@ -9,7 +9,7 @@ use support::postgres::Server;
 use support::{PATIENCE, until_async};
 use tokio_postgres::{Client, NoTls};
 
-use super::{address, admin, count, follow, run};
+use super::{address, admin, count, create, follow, run};
 
 /// A server at which the users `a` and `b` need their passwords. Each has a schema of its own.
 async fn start() -> (Server, Client) {
@@ -41,7 +41,7 @@ async fn only_the_credentials_in_a_file_may_change() {
     let write = |address: &str| fs::write(&file, format!("\u{feff}{address}\r\n")).unwrap();
     write(&address(&server, "a:first"));
     let register = Opened::from_file(&file, "orders").unwrap();
-    let version = reconnect(&register).await.unwrap();
+    let version = create(&register).await;
 
     run(&admin, "alter user a password 'second'").await;
     let error = reconnect(&register).await.unwrap_err();
@@ -74,7 +74,7 @@ async fn a_new_user_must_find_the_same_row() {
     let file = server.folder.join("address");
     fs::write(&file, address(&server, "a:first")).unwrap();
     let register = Opened::from_file(&file, "orders").unwrap();
-    let version = reconnect(&register).await.unwrap();
+    let version = create(&register).await;
 
     // Nothing tells the new user about the row, and it has a table of its own.
     let hide = "comment on column a.streamraft_registers.name is 'streamraft services: []';
@@ -110,7 +110,7 @@ async fn a_callback_supplies_the_password_of_each_connection() {
     let callback = move || std::future::ready(shared.lock().unwrap().map(str::to_owned));
     let register = open(&address(&server, "a:unused"), "orders").unwrap();
     let register = register.with_password(callback).unwrap();
-    let version = reconnect(&register).await.unwrap();
+    let version = create(&register).await;
 
     run(&admin, "alter user a password 'second'").await;
     *token.lock().unwrap() = Err("the token service is down");

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use tokio::time::sleep;
 use tokio_postgres::Client;
 
-use super::{address, admin, count, listen_on, run};
+use super::{address, admin, count, create, listen_on, run};
 use crate::leaders::{Running, assert_one_leader_at_a_time, settled_leader};
 
 async fn set_standby_names(admin: &Client, names: &str) {
@@ -35,7 +35,7 @@ async fn a_write_that_the_standby_lacks_is_neither_confirmed_nor_read_back() {
     let primary = Server::require("-c client_min_messages=error");
     let register = open(&address(&primary, "test"), "orders").unwrap();
     let admin = admin(&primary).await;
-    let version = register.read().await.unwrap().unwrap().version;
+    let version = create(&register).await;
     drop(synchronous_standby(&primary, "").await);
     register.read().await.expect("a confirmed write");
 
@@ -68,7 +68,7 @@ async fn a_missing_standby_is_not_reported_as_a_lock() {
     let primary = Server::require("");
     let admin = admin(&primary).await;
     let first = open(&address(&primary, "test"), "orders").unwrap();
-    let version = first.read().await.unwrap().map(|it| it.version);
+    let version = Some(create(&first).await);
     let role =
         "create role other login; grant select, insert, update on streamraft_registers to other";
     run(&admin, role).await;
@@ -98,6 +98,7 @@ async fn the_job_survives_failovers_of_the_database() {
     let address = format!("postgres://test@{hosts}/postgres");
     let register = open(&address, "orders").unwrap();
     let mut primary = Server::require(&listen_on(&ports[0]));
+    create(&register).await;
     let (mut replicas, mut killed) = (Vec::new(), Vec::new());
     let outage = Duration::from_secs(seeds::number("STREAMRAFT_OUTAGE").unwrap_or(1));
     for round in 0..seeds::number("STREAMRAFT_ROUNDS").unwrap_or(2) {

@@ -40,6 +40,12 @@ async fn during_migration(server: &Server, admin: &Client) -> Opened {
 
 async fn assert_new_replica_waits(server: &Server, admin: &Client) {
     assert_one_connection(admin).await;
+    let presence = "pg_locks where classid = hashtext('streamraft replica')::oid";
+    assert_eq!(
+        count(admin, presence).await,
+        1,
+        "replicas of 0.1 look for it"
+    );
     run(admin, "create schema authorization app").await;
     let new = open(&address(server, "app"), "orders").unwrap();
     assert_eq!(new.read().await.unwrap(), None, "a leader may still run");

@@ -9,7 +9,7 @@ use support::postgres::Server;
 use support::reserved_port::ReservedPort;
 use support::{PATIENCE, until_async};
 
-use super::{address, admin, count, listen_on, run};
+use super::{address, admin, count, create, listen_on, run};
 use crate::leaders::{Running, WORKS, assert_one_leader_at_a_time, settled_leader};
 use crate::{names, untidy};
 
@@ -18,6 +18,7 @@ async fn only_the_leader_and_its_standbys_keep_a_connection() {
     let server = Server::require("");
     let (admin, address) = (admin(&server).await, address(&server, "test"));
     let register = open(&format!("{address}?application_name=test"), "orders").unwrap();
+    create(&register).await;
     let mut replicas = Vec::from_iter((0..7).map(|_| Running::ticking(&address)));
     let mut ended = Vec::new();
     let sessions = "pg_stat_activity where application_name = 'streamraft'";
@@ -55,9 +56,10 @@ async fn a_replica_waits_until_the_name_of_its_register_resolves() {
     stopped.says("test result: ok").await;
     assert!(stopped.process.wait().success());
 
+    let register = open(&super::address(&server, "test"), "orders").unwrap();
+    create(&register).await;
     fs::write(folder.join("hosts"), "127.0.0.1 db.test\n").unwrap();
     // One becomes the standby of the other, so they have published addresses that work.
-    let register = open(&super::address(&server, "test"), "orders").unwrap();
     settled_leader(&register, &[first, second], 1).await;
 }
 
@@ -80,7 +82,10 @@ async fn a_replica_reads_its_address_from_a_file() {
     let server = Server::require("");
     let file = server.folder.join("address");
     fs::write(&file, address(&server, "nobody")).unwrap();
-    let variables = [("ORDERS_REGISTER_FILE", format!("\"{}\"\r", file.display()))];
+    let variables = [
+        ("ORDERS_REGISTER_FILE", format!("\"{}\"\r", file.display())),
+        ("ORDERS_NEW_CLUSTER", "always".to_owned()),
+    ];
     let replica = Running::with_variables("", &variables);
     replica.says("\"nobody\" does not exist").await;
     fs::write(&file, address(&server, "test")).unwrap();

@@ -78,6 +78,7 @@ async fn a_running_replica_uses_renewed_certificates() {
     let start = |tls: &Folder| {
         Running::with_variables(&address, &[("ORDERS_TLS_DIR", tls.display().to_string())])
     };
+    crate::leaders::prepare(&address).await;
     let leader = start(&old);
     leader.says(WORKS).await;
     let renew = |file| fs::copy(new.join(file), old.join(file)).unwrap();

@@ -20,6 +20,7 @@ async fn assert_served(addresses: &[IpAddr]) {
         let listening = Site::new(
             builder(1)
                 .listen("[::]:0")
+                .secret("none")
                 .accept_strangers(1)
                 .build()
                 .unwrap(),

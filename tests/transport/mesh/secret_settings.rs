@@ -1,6 +1,7 @@
 //! The secret as people type it: in variables, in files and in configuration files.
 
 use serde_json::{Value, json};
+use streamraft::replicated::{Replicated, StateMachine};
 use streamraft::{NodeId, Replica, ReplicaConfig};
 use support::folder::Folder;
 
@@ -80,8 +81,9 @@ fn a_wrong_setting_is_named_with_its_cause_and_without_the_secret() {
         file(folder, "empty", "\n"),
         file(folder, "long", &"OLD".repeat(200)),
     );
+    let commented = file(folder, "commented", "#OLD\nNEW\n");
     let (missing, register) = (format!("{empty}.txt"), format!("file:{empty}.register"));
-    let cases: [(&[(&str, &str)], &str); 14] = [
+    let cases: [(&[(&str, &str)], &str); 17] = [
         (&[(TEXT, "")], "is empty"),
         (&[(TEXT, "5ec2e7")], "openssl rand -hex 32"),
         (&[(TEXT, &filled("NEW,nome"))], "too short"),
@@ -90,6 +92,12 @@ fn a_wrong_setting_is_named_with_its_cause_and_without_the_secret() {
             &[(TEXT, "$(THE_SECRET_OF_ALL_PEERS_OF_ORDERS)")],
             "placeholder",
         ),
+        (&[(TEXT, &filled("NEW #OLD"))], "next to a comment"),
+        (
+            &[(TEXT, &filled("'NEW'\t# from the vault"))],
+            "next to a comment",
+        ),
+        (&[(FILE, &commented)], "next to a comment"),
         (&[(TEXT, five)], "more than 4"),
         (&[(TEXT, &empty)], "_FILE instead"),
         (&[(TEXT, secret), (FILE, &empty)], "_FILE is also set"),
@@ -138,4 +146,60 @@ fn the_path_of_a_file_is_no_secret() {
     let error = build("/run/secrets/orders-service/peers-secret").unwrap_err();
     assert!(error.to_string().contains("path of a file"), "{error}");
     assert!(build("/k3Jd9/QmZp0vXr7Tb2LwYc5Hn8sGf1AeUo4Ri6MxVg=").is_ok());
+}
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Nothing;
+
+impl StateMachine for Nothing {
+    type Command = ();
+    type Answer = ();
+
+    fn apply(&mut self, (): (), _: u32) {}
+}
+
+#[test]
+fn a_node_on_a_network_needs_a_secret_if_only_none() {
+    let error = builder(1)
+        .listen("0.0.0.0:0")
+        .build()
+        .unwrap_err()
+        .to_string();
+    assert!(error.starts_with("secret is not set"), "{error}");
+    for secret in [None, Some("none"), Some(&*filled("NEW"))] {
+        let folder = Folder::new();
+        let mut variables = vec![
+            ("ORDERS_LISTEN", "0.0.0.0:0"),
+            ("ORDERS_NEW_CLUSTER", "always"),
+        ];
+        variables.extend(secret.map(|it| (TEXT, it)));
+        let config = from_variables(&folder, &variables);
+        let errors = [
+            Replica::new(config.clone()).err(),
+            Replicated::<Nothing>::new(config).err(),
+        ];
+        for error in errors.map(|it| it.map(|error| error.to_string())) {
+            assert_eq!(error.is_some(), secret.is_none(), "{error:?}");
+            let parts = ["ORDERS_PEERS_SECRET: not set", "0.0.0.0:", "`SECRET,none`"];
+            assert!(
+                error
+                    .iter()
+                    .all(|it| parts.iter().all(|part| it.contains(part))),
+                "{error:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn none_is_accepted_with_a_register() {
+    let folder = &Folder::new();
+    let (path, register) = (
+        file(folder, "none", "none\n"),
+        format!("file:{}", folder.display()),
+    );
+    for secret in [(TEXT, " 'None'"), (FILE, &path)] {
+        let variables = [secret, ("ORDERS_PEERS", ""), ("ORDERS_REGISTER", &register)];
+        drop(Replica::new(from_variables(folder, &variables)).unwrap());
+    }
 }

@@ -172,7 +172,7 @@ fn a_node_that_anyone_can_join_over_the_network_warns_at_startup() {
     let at = |address: &str| Mesh::builder("orders", 1).listen(address);
     let anywhere = || at("0.0.0.0:0");
     let cases: [(MeshBuilder<u64>, usize); 5] = [
-        (anywhere(), 1),
+        (anywhere().secret("none"), 1),
         (anywhere().secret(crate::mesh::secret::filled("NEW")), 0),
         (anywhere().tls_named(ca.tls(1), crate::mesh::certs::name), 0),
         (at("127.0.0.1:0"), 0),

@@ -11,6 +11,7 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use super::error::DiskLogError;
 use super::folder::LogFolder;
 use super::full_disk::FullDiskWaiter;
+use crate::store::files::private;
 
 /// The number and its CRC-32, little-endian. They fit into one sector, which is written as a whole.
 const LEN: usize = 8 + 4;
@@ -55,7 +56,7 @@ impl FlushCount {
     #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn create(folder: &LogFolder) -> Result<(), DiskLogError> {
         let create = || -> io::Result<()> {
-            let mut file = File::create(&folder.flushed)?;
+            let mut file = private().truncate(true).open(&folder.flushed)?;
             file.write_all(&encode(0))?;
             file.sync_all()
         };

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use fs4::FileExt;
 use redb::Database;
 
-use crate::store::files::is_full;
+use crate::store::files::{is_full, private};
 
 /// The reserve takes this share of the volume, and at most [`MAX`] bytes.
 const SHARE: u64 = 8;
@@ -63,8 +63,7 @@ impl Reserve {
 
     #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn file(&self) -> io::Result<File> {
-        let mut options = File::options();
-        options.write(true).create(true).open(&self.path)
+        private().open(&self.path)
     }
 
     fn shrink(&self, len: u64) -> bool {

@@ -95,3 +95,34 @@ async fn a_replica_that_never_leads_declares_nothing() {
     run_until(watcher.unwrap(), sleep(5 * SECOND)).await;
     assert!(store.record().is_none_or(|it| !it.is_free));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_line_that_announces_the_wait_names_both_remedies() {
+    let (log, _listening) = support::traces::listen(tracing::Level::INFO);
+    time_to_lead(replica(&Store::default(), "")).await;
+    let lines = log.lines();
+    let line = lines.iter().find(|it| it.contains("had no value")).unwrap();
+    assert!(
+        line.contains("set new_cluster = \"2") && line.contains("`streamraft init`"),
+        "{line}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bare_node_skips_the_wait_unless_its_name_is_doubtful() {
+    for (name, leads) in [("orders", true), ("orders # production", false)] {
+        let config = ReplicaConfig::from_variables("X", |variable| match variable {
+            "X_CLUSTER" => Some(name.to_owned()),
+            "X_REGISTER" | "X_ADDRESS" => Some("own".to_owned()),
+            _ => None,
+        });
+        let (config, store) = (config.unwrap().new_cluster("always"), Store::default());
+        let node = streamraft::RegisterNode::new(&config, store.clone()).unwrap();
+        let leadership = node.leadership();
+        tokio::select! {
+            _ = futures::StreamExt::count(node) => panic!("the node has ended"),
+            elected = tokio::time::timeout(5 * SECOND, leadership.elected()) => assert_eq!(elected.is_ok(), leads),
+        }
+        assert_eq!(store.with(|it| it.value.is_some()), leads);
+    }
+}

@@ -71,7 +71,7 @@ impl ReplicaConfig {
     /// Give today's date, such as `2027-01-04`, which is valid from the day before until the day after, in UTC. For tests and
     /// throwaway data, give `always`.
     ///
-    /// A [`Replica`](crate::Replica) that starts with a valid setting and finds no value in its register skips the
+    /// A replica that starts with a valid setting and finds no value in its register skips the
     /// [first wait](crate::guide::registers#start-scale-and-stop). If the value was deleted under a running leader, that replica
     /// becomes a second leader, so never compute the date in a start script.
     pub fn new_cluster(mut self, date: impl Into<String>) -> Self {

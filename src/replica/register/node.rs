@@ -191,6 +191,7 @@ impl RegisterNode {
         });
         Ok(Self {
             client: Client::new(
+                config,
                 name,
                 me.clone(),
                 &Settings {

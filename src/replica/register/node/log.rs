@@ -13,6 +13,8 @@ use crate::diagnostics::notices::LineBudget;
 use crate::diagnostics::status_log::StatusLog;
 use crate::register_election::record::Rank;
 use crate::register_election::{Message, Outcome};
+use crate::replica::ReplicaConfig;
+use crate::replica::config::permission::Day;
 use crate::replica::config::promise::{promise_for_latency, removal_budget};
 use crate::replica::register::open::MAX_FOLLOWERS;
 use crate::runtime::clock::now;
@@ -130,7 +132,7 @@ impl RegisterNode {
         self.warn_if_nobody_is_fit();
         self.explain_unheard_leader();
         let (election, client) = (&self.election, &self.client);
-        let explain = || Some(explain(&self.me, election, client));
+        let explain = || Some(explain(&self.me, election, client, &self.config));
         self.log.status.update(&self.state, &self.me.id, explain)
     }
 
@@ -421,7 +423,12 @@ fn is_loopback(address: &str) -> bool {
 }
 
 /// Why there is no leader, as far as this replica knows.
-fn explain(me: &ReplicaId, election: &Election<ReplicaId>, client: &Client) -> NoLeader {
+fn explain(
+    me: &ReplicaId,
+    election: &Election<ReplicaId>,
+    client: &Client,
+    config: &ReplicaConfig,
+) -> NoLeader {
     if let Some(problem) = client.problem() {
         return NoLeader::RegisterFails(problem);
     }
@@ -447,6 +454,6 @@ fn explain(me: &ReplicaId, election: &Election<ReplicaId>, client: &Client) -> N
             max_followers: MAX_FOLLOWERS,
         },
         None if record.is_free => NoLeader::WaitingForOthers,
-        None => NoLeader::RegisterWasEmpty(lifetime),
+        None => NoLeader::RegisterWasEmpty(lifetime, config.permission_line(Day::today())),
     }
 }

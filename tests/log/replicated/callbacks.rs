@@ -81,7 +81,7 @@ async fn each_callback_has_a_runtime_its_span_and_the_usual_stack() {
     let node = Replicated::<Probe>::new(alone(&folder)).unwrap();
     let node = node.serve_clients("127.0.0.1:0", CLIENT_SECRET).unwrap();
     let address = node.client_addr().unwrap().to_string();
-    let client = RemoteClient::<Probe>::new([address], CLIENT_SECRET).unwrap();
+    let client = RemoteClient::<Probe>::new("bank", [address], CLIENT_SECRET).unwrap();
     let handle = node.handle().with_timeout(PATIENCE);
     let story = async {
         // In such a burst, the state machine's thread encodes some of the commands.

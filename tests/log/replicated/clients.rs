@@ -27,7 +27,7 @@ pub(super) fn client<'a, T: StateMachine>(
     let addresses = nodes
         .into_iter()
         .map(|node| node.client_addr.unwrap().to_string());
-    RemoteClient::new(addresses, secret)
+    RemoteClient::new("bank", addresses, secret)
         .unwrap()
         .with_timeout(PATIENCE)
 }
@@ -77,7 +77,7 @@ async fn a_client_moves_on_from_an_address_that_never_responds() {
         silent.local_addr().unwrap(),
         node.client_addr.unwrap()
     );
-    let bank = RemoteClient::<Bank>::new([list], CLIENT_SECRET).unwrap();
+    let bank = RemoteClient::<Bank>::new("bank", [list], CLIENT_SECRET).unwrap();
     assert_eq!(bank.with_timeout(PATIENCE).write(deposit(1)).await, Ok(1));
     node.stop().await;
     let error = bank
@@ -101,7 +101,7 @@ async fn callers_that_give_up_early_do_not_keep_the_client_at_a_silent_address()
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses =
         [silent.local_addr().unwrap(), node.client_addr.unwrap()].map(|it| it.to_string());
-    let bank = RemoteClient::<Bank>::new(addresses, CLIENT_SECRET).unwrap();
+    let bank = RemoteClient::<Bank>::new("bank", addresses, CLIENT_SECRET).unwrap();
     let read = async {
         while timeout(Duration::from_millis(500), bank.read("alice".into()))
             .await
@@ -149,6 +149,44 @@ async fn the_secrets_of_clients_and_of_peers_do_not_replace_each_other() {
         "{error}"
     );
     node.stop().await;
+}
+
+#[tokio::test]
+async fn a_node_refuses_the_clients_of_another_service_with_the_same_secret() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    support::clock::ignore_stalls();
+    let folders = [Folder::new(), Folder::new()];
+    let orders = ReplicaConfig::new("orders", [""; 0], &*folders[0]);
+    let nodes = [orders, alone(&folders[1])].map(|it| Running::new(serving(&it).serve_queries()));
+    let read = async |bank: &RemoteClient<Bank>| bank.read("alice".into()).await;
+    assert_eq!(
+        client::<Bank>(&nodes, CLIENT_SECRET)
+            .write(deposit(1))
+            .await,
+        Ok(1)
+    );
+    assert_eq!(read(&client(&nodes, CLIENT_SECRET)).await, Ok(Some(1)));
+
+    let lost = client::<Bank>(&nodes[..1], CLIENT_SECRET).with_timeout(Duration::from_secs(1));
+    let (written, read) = tokio::join!(lost.write(deposit(1)), read(&lost));
+    for error in [written.unwrap_err(), read.unwrap_err()] {
+        let names = r#"the service "orders", but this client is for "bank""#;
+        assert!(
+            matches!(&error, RequestError::OtherService(it) if it.contains(names)),
+            "{error}"
+        );
+        assert!(!error.may_have_been_applied());
+    }
+    assert_eq!(nodes[0].bank.read(Bank::total).await, Ok(0));
+    stop_all(nodes).await;
+
+    let error = RemoteClient::<Bank>::new(&"x".repeat(256), ["a:1"], CLIENT_SECRET).unwrap_err();
+    assert!(
+        error.to_string().contains("the limit is 255 bytes"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -200,7 +238,7 @@ async fn a_client_learns_the_active_rules_and_not_the_newest_known_ones() {
         let node = node.allow_rules(allowed);
         let node = node.serve_clients("127.0.0.1:0", CLIENT_SECRET).unwrap();
         let (address, handle) = (node.client_addr().unwrap().to_string(), node.handle());
-        let client = RemoteClient::<NewBank>::new([address], CLIENT_SECRET).unwrap();
+        let client = RemoteClient::<NewBank>::new("bank", [address], CLIENT_SECRET).unwrap();
         let ask = async {
             until_async(PATIENCE, async || {
                 handle.is_caught_up() && handle.rules() == allowed

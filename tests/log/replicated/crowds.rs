@@ -38,7 +38,7 @@ impl StateMachine for Counter {
 const LARGE: usize = 10_000;
 
 fn client<T: StateMachine>(address: SocketAddr) -> RemoteClient<T> {
-    let client = RemoteClient::new([address.to_string()], CLIENT_SECRET);
+    let client = RemoteClient::new("bank", [address.to_string()], CLIENT_SECRET);
     client.unwrap().with_timeout(PATIENCE)
 }
 
@@ -228,7 +228,8 @@ mod limit {
             let mut sockets = connect(address, KEPT).await;
             let silent = (0..40).map(|_| tokio::net::TcpStream::connect(address));
             let _silent = try_join_all(silent).await.unwrap();
-            let wrong = RemoteClient::<Counter>::new([address.to_string()], PEERS_SECRET).unwrap();
+            let wrong =
+                RemoteClient::<Counter>::new("bank", [address.to_string()], PEERS_SECRET).unwrap();
             for _ in 0..=(FULL - KEPT) / 2 {
                 wrong.with_timeout(PATIENCE).write(0).await.unwrap_err();
             }
@@ -348,6 +349,31 @@ async fn with_script(
         _ = futures::future::join(node, story(client(listener.local_addr().unwrap()))) => {}
         _ = limit => panic!("the conversation is stuck"),
     }
+}
+
+/// The one address stands for a load balancer, whose connections lead to several services.
+#[tokio::test]
+async fn a_client_that_another_service_refuses_opens_a_new_connection() {
+    support::clock::ignore_stalls();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let counter = client::<Counter>(listener.local_addr().unwrap());
+    let nodes = async {
+        // More refusals than end a call if they are about the secret.
+        for _ in 0..3 {
+            let mut other = Socket::accept(&listener).await;
+            other.receive().await;
+            other
+                .respond(Err(RequestError::OtherService("orders".into())))
+                .await;
+            assert_eq!(other.try_receive().await, None);
+        }
+        let mut own = Socket::accept(&listener).await;
+        own.receive().await;
+        own.respond(Ok(Some(3_u32.to_le_bytes().into()))).await;
+        own
+    };
+    let ask = async { assert_eq!(counter.rules().await, Ok(3)) };
+    tokio::join!(nodes, ask);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use streamraft::{Id, Leadership};
 use streamraft::replicated::{ReplicatedHandle, StateMachine};
 
-const TIME_TO_LIVE: Duration = Duration::from_secs(30); // how far ahead clients set `until`
+const GRACE: Duration = Duration::from_secs(10); // or the time to live, if that is shorter
 
 #[derive(Default, Serialize, Deserialize)]
 struct Logins(BTreeMap<String, SystemTime>);
@@ -27,7 +27,7 @@ impl StateMachine for Logins {
 // replica.run(job, shutdown).await?;
 async fn expire(leadership: Leadership<impl Id>, logins: ReplicatedHandle<Logins>) {
     leadership.try_each(async move |mut term| {
-        if tokio::time::timeout(TIME_TO_LIVE, term.ending()).await.is_ok() {
+        if tokio::time::timeout(GRACE, term.ending()).await.is_ok() {
             return Ok(());
         }
         while term.tick(Duration::from_secs(1)).await {
@@ -55,7 +55,7 @@ fn the_guide_shows_this_recipe() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_get_one_time_to_live_to_renew_their_entries_after_an_outage() {
+async fn clients_get_ten_seconds_to_renew_their_entries_after_an_outage() {
     let limits = streamraft::raft::LogLimits::default();
     let (mut group, [_, second, third], handles) = super::three::<Logins>(limits).await;
     let logins = &handles[0];
@@ -68,18 +68,34 @@ async fn clients_get_one_time_to_live_to_renew_their_entries_after_an_outage() {
     let (overdue, fresh) = (SystemTime::UNIX_EPOCH, SystemTime::now() + Duration::from_secs(86_400));
     let scenario = async {
         // This term has almost finished its own wait, which must not count for the next one.
-        group.run(TIME_TO_LIVE - Duration::from_secs(2)).await;
+        group.run(GRACE - Duration::from_secs(2)).await;
         group.until(futures::future::try_join(renew("gone", overdue), renew("live", overdue))).await.unwrap();
         let majority = [second, third].map(|id| (id, group.nodes.remove(&id).unwrap()));
         group.run(Duration::from_secs(5)).await;
         group.nodes.extend(majority);
 
         group.until(users()).await.unwrap();
-        group.run(TIME_TO_LIVE - Duration::from_secs(1)).await;
+        group.run(Duration::from_secs(9)).await;
         assert_eq!(group.until(users()).await.unwrap(), ["gone", "live"]);
         group.until(renew("live", fresh)).await.unwrap();
         group.run(Duration::from_secs(2)).await;
         assert_eq!(group.until(users()).await.unwrap(), ["live"]);
     };
     tokio::select! { () = scenario => {}, _ = jobs => panic!("the jobs have ended") }
+}
+
+#[tokio::test(start_paused = true)]
+async fn entries_expire_although_each_term_lasts_only_twelve_seconds() {
+    let (mut group, ids, handles) = super::three::<Logins>(streamraft::raft::LogLimits::default()).await;
+    for (id, logins) in ids.iter().zip(handles.clone()) {
+        tokio::spawn(expire(group.nodes[id].leadership(), logins));
+    }
+    for _ in 0..3 {
+        let overdue = Command::Add { user: "gone".to_owned(), until: SystemTime::UNIX_EPOCH };
+        group.until(handles[0].write(overdue)).await.unwrap();
+        let leader = group.leader().unwrap();
+        group.nodes.get_mut(&leader).unwrap().resign();
+        group.run(Duration::from_secs(12)).await;
+        assert_eq!(group.until(handles[0].read(|it| it.0.len())).await, Ok(0));
+    }
 }

@@ -10,6 +10,7 @@ mod copies;
 mod crowds;
 #[cfg(unix)] // Windows locks the files of an open log
 mod deleted_files;
+mod fenced;
 mod forwarding;
 mod nodes;
 mod operate;
@@ -28,6 +29,8 @@ mod upgrades;
 mod expiry;
 #[rustfmt::skip] // It begins with the guide's program, word for word.
 mod guide;
+#[rustfmt::skip] // It begins with the guide's job, word for word.
+mod invoices;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;

@@ -51,7 +51,7 @@ impl Queryable for Report {
 }
 
 fn client<const N: usize>(addresses: [SocketAddr; N]) -> RemoteClient<Report> {
-    let client = RemoteClient::new(addresses.map(|it| it.to_string()), CLIENT_SECRET);
+    let client = RemoteClient::new("bank", addresses.map(|it| it.to_string()), CLIENT_SECRET);
     client.unwrap().with_timeout(PATIENCE)
 }
 

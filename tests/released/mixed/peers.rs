@@ -29,6 +29,23 @@ impl Queryable for Counter {
     }
 }
 
+/// Calls `RemoteClient::new` of either release, because only the newer one takes the name of the service.
+trait Connect<'a, Arguments, R> {
+    fn connect(self, address: &'a str, secret: &'a str) -> R;
+}
+
+impl<'a, R, F: Fn([&'a str; 1], &'a str) -> R> Connect<'a, [(); 2], R> for F {
+    fn connect(self, address: &'a str, secret: &'a str) -> R {
+        self([address], secret)
+    }
+}
+
+impl<'a, R, F: Fn(&'a str, [&'a str; 1], &'a str) -> R> Connect<'a, [(); 3], R> for F {
+    fn connect(self, address: &'a str, secret: &'a str) -> R {
+        self("orders", [address], secret)
+    }
+}
+
 fn job(view: Leadership) -> impl Future<Output = ()> {
     view.clone().each(async move |mut term| {
         while term.tick(Duration::from_millis(5)).await {
@@ -59,7 +76,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         address => {
             let secret = std::env::var("ORDERS_CLIENT_SECRET")?;
-            let client = RemoteClient::<Counter>::new([address], &secret)?;
+            let client = RemoteClient::<Counter>::new.connect(address, &secret)?;
             let client = client.with_timeout(Duration::from_secs(120));
             println!("{} {}", client.write(1).await?, client.read(()).await?);
         }

@@ -17,6 +17,9 @@ const NAME: &str = "c45527e_client";
 /// The request that opens a session. Its response ends with the session's id.
 const OPEN: [u8; 1] = [0];
 
+/// Today's client appends the name of its service to each request. A node of 0.1.4 ignores those bytes.
+const SERVICE: &[u8] = b"\x04bank";
+
 /// The recording replaces the first session's id by this one, so that the conversation includes a session that has expired.
 const EXPIRED: u64 = 7;
 
@@ -33,7 +36,7 @@ fn session_id(response: &mut [u8]) -> &mut [u8; 8] {
 
 /// Sends all commands and queries, and checks the answers.
 async fn shop_at(address: SocketAddr) {
-    let client = RemoteClient::<Shop>::new([address.to_string()], CLIENT_SECRET).unwrap();
+    let client = RemoteClient::<Shop>::new("bank", [address.to_string()], CLIENT_SECRET).unwrap();
     let (client, mut expected) = (client.with_timeout(PATIENCE), Shop::default());
     for command in all_commands() {
         let answer = expected.apply(command.clone(), 1);
@@ -127,7 +130,7 @@ async fn a_client_sends_the_stored_requests_and_understands_the_stored_responses
     let node = async {
         let mut client = Socket::accept(&listener).await;
         for (request, response) in exchanges() {
-            assert_eq!(client.receive().await, request);
+            assert_eq!(client.receive().await, [&request, SERVICE].concat());
             client.send(&response).await;
         }
         client
@@ -154,4 +157,7 @@ fn errors_keep_their_format() {
     let bytes = postcard::to_extend(&errors, Vec::new()).unwrap();
     assert_sample("payloads/typed_errors.hex", &bytes);
     assert_eq!(postcard::from_bytes(&bytes), Ok(errors));
+    // Only a client that names its service gets this one.
+    let refusal = RequestError::OtherService(text());
+    assert_eq!(postcard::from_bytes(b"\x05\x03why"), Ok(refusal));
 }

@@ -80,7 +80,7 @@ fn member(nodes: &Nodes, id: u64, size: usize, release: &str) -> Command {
 
 fn client<T: Release>(nodes: &[Node]) -> RemoteClient<T> {
     let addresses = nodes.iter().map(|node| node.clients.to_string());
-    let client = RemoteClient::new(addresses, CLIENT_SECRET).unwrap();
+    let client = RemoteClient::new("bank", addresses, CLIENT_SECRET).unwrap();
     client.with_timeout(HEALING)
 }
 

@@ -1,0 +1,154 @@
+//! Binds a job's writes to its term, so that a replaced leader cannot change a replicated state.
+//!
+//! A job [`enter`]s its term for each poll. A handle's [`Fence`] finds that term when `write` is called, and the write then carries a
+//! [`Binding`] to the relay, which appends it only while this node leads that term.
+
+#![cfg_attr(
+    not(feature = "replicated"),
+    expect(dead_code, reason = "only a replicated state binds writes")
+)]
+
+use std::cell::RefCell;
+use std::sync::{Arc, Weak};
+
+use super::run::Run;
+use super::term::Term;
+use crate::leadership::lease::Token;
+use crate::leadership::reports::{Kind, Shared};
+use crate::runtime::clock::now;
+
+thread_local! {
+    /// The jobs that this thread is in, the innermost last. A job of one node can poll a job of another.
+    static ENTERED: RefCell<Vec<Job>> = const { RefCell::new(Vec::new()) };
+}
+
+/// The work of one node in one term.
+#[derive(Clone, Debug)]
+pub(crate) struct Job {
+    /// The address of the node's `Shared`, which outlives both [`enter`] and the handles that inherit this job.
+    node: usize,
+    token: Token,
+    run: Weak<Run>,
+}
+
+impl Job {
+    /// The innermost job of this node that the calling thread is in.
+    fn current(node: &Arc<Shared>) -> Option<Self> {
+        let is_own = |job: &&Self| job.node == Arc::as_ptr(node).addr();
+        let found = ENTERED.try_with(|jobs| jobs.borrow().iter().rfind(is_own).cloned());
+        found.ok()?
+    }
+
+    fn has_term(&self) -> bool {
+        self.run.upgrade().is_some_and(|run| !run.terms.are_idle())
+    }
+}
+
+/// Runs one poll of a job, or its blocking work. `run` is `None` for work that gets no `Term`.
+pub(super) fn enter<R>(
+    node: &Arc<Shared>,
+    token: Token,
+    run: Option<&Arc<Run>>,
+    work: impl FnOnce() -> R,
+) -> R {
+    /// Leaves the job even in a panic, which would otherwise bind all later writes of this thread.
+    struct Entered;
+
+    impl Drop for Entered {
+        fn drop(&mut self) {
+            let _ = ENTERED.try_with(|jobs| jobs.borrow_mut().pop());
+        }
+    }
+
+    if cfg!(not(feature = "replicated")) {
+        return work();
+    }
+    let node = Arc::as_ptr(node).addr();
+    let run = run.map_or_else(Weak::new, Arc::downgrade);
+    // Both accesses fail while the thread exits.
+    let _ = ENTERED.try_with(|jobs| jobs.borrow_mut().push(Job { node, token, run }));
+    let _entered = Entered;
+    work()
+}
+
+/// Decides to which term the writes of one handle are bound.
+#[derive(Clone, Debug)]
+pub(crate) enum Fence {
+    /// The term of the job that calls `write`. Outside a job, the term of the job that cloned the handle, while a `Term` of that run
+    /// exists. Without that limit, a worker that a job has started for good could never write again.
+    OfCaller(Option<Job>),
+    During(Arc<Shared>, Token),
+    Off,
+}
+
+/// Why a write must not reach the relay.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Refusal {
+    TermEnded,
+    /// The terms of two logs cannot be compared.
+    OtherNode,
+}
+
+impl Fence {
+    pub(crate) fn during<I>(term: &Term<I>) -> Self {
+        Self::During(Arc::clone(&term.shared), term.token)
+    }
+
+    /// The fence of a clone that the calling thread makes now.
+    pub(crate) fn inherit(&self, node: &Arc<Shared>) -> Self {
+        match self {
+            Self::OfCaller(job) => Self::OfCaller(Job::current(node).or_else(|| job.clone())),
+            Self::During(..) | Self::Off => self.clone(),
+        }
+    }
+
+    /// The only term in which `node` may append a write that the calling thread makes now. `None`: any leader may append it.
+    pub(crate) fn token(&self, node: &Arc<Shared>) -> Result<Option<Token>, Refusal> {
+        match self {
+            Self::OfCaller(job) => {
+                let inherited = || job.as_ref().filter(|it| it.has_term()).map(|it| it.token);
+                Ok(Job::current(node).map(|it| it.token).or_else(inherited))
+            }
+            Self::During(owner, token) if Arc::ptr_eq(owner, node) => Ok(Some(*token)),
+            // A test runs its job under a `ManualLeadership`, with a state in memory.
+            Self::During(owner, token) if matches!(owner.kind, Kind::Manual(..)) => {
+                let is_held = owner.token_at(now()) == Some(*token);
+                is_held.then_some(None).ok_or(Refusal::TermEnded)
+            }
+            Self::During(..) => Err(Refusal::OtherNode),
+            Self::Off => Ok(None),
+        }
+    }
+}
+
+/// The term of one write. No successor would take the write, so a planned handover waits until the relay drops this value.
+#[derive(Debug)]
+pub(crate) struct Binding {
+    token: Token,
+    /// The node whose handover waits.
+    held: Option<Arc<Shared>>,
+}
+
+impl Binding {
+    pub(crate) fn new(node: &Arc<Shared>, token: Token) -> Self {
+        // Work without a `Term` is never told to finish. If it wrote in a loop, each handover would last the whole drain timeout.
+        let is_late = node.drain.may_have_begun(token) && node.owner().job_terms.are_idle();
+        let held = (!is_late).then(|| {
+            node.workload.hold();
+            Arc::clone(node)
+        });
+        Self { token, held }
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.token.get()
+    }
+}
+
+impl Drop for Binding {
+    fn drop(&mut self) {
+        if let Some(node) = &self.held {
+            node.workload.release();
+        }
+    }
+}

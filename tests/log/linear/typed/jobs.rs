@@ -1,0 +1,89 @@
+//! The leader's job, which reads the last invoice number and then writes the next one. `Registers` checks the order of those writes.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use futures::StreamExt;
+use streamraft::Term;
+use streamraft::replicated::{ReplicatedHandle, RequestError};
+use tokio::time::sleep;
+
+use super::state::{Registers, Write};
+use super::world::{Event, Phase, Process, World};
+use crate::linear::history::Value;
+use crate::ms;
+
+thread_local! {
+    /// Identifies the last write of any job. These values lie far above those of the callers.
+    pub(super) static LAST_VALUE: Cell<Value> = const { Cell::new(0) };
+}
+
+/// Runs the job of one process, in one of the forms whose writes are bound.
+pub(super) async fn run(world: Rc<World>, process: Rc<Process>) {
+    let (view, handle) = (&process.leadership, &process.handle);
+    let spawn = |handle: ReplicatedHandle<Registers>, term| {
+        let (own, process) = (Rc::clone(&world), Rc::clone(&process));
+        let pid = process.pids[0];
+        let task = async move { bill(&own, &process, &handle, term).await };
+        world.executor.spawn(Some(pid), task);
+    };
+    match world.up_to(2) {
+        0 => {
+            view.each(async |term| bill(&world, &process, handle, term).await)
+                .await
+        }
+        // Nothing cancels the tasks of these two forms when the lease is lost.
+        1 => view.each(async |term| spawn(handle.clone(), term)).await,
+        _ => {
+            view.terms()
+                .for_each(async |term| spawn(handle.during(&term), term))
+                .await
+        }
+    }
+}
+
+/// Works until the term ends, or until the first error, after which the last number is uncertain.
+async fn bill(
+    world: &World,
+    process: &Process,
+    handle: &ReplicatedHandle<Registers>,
+    mut term: Term<u64>,
+) {
+    while term.tick(ms(20)).await {
+        let Ok(last) = handle.read(|state| state.invoice).await else {
+            return;
+        };
+        // The longer pause outlasts a failover.
+        sleep(ms(world.up_to(if world.chance(50) { 800 } else { 5 }))).await;
+        if world.phase.get() == Phase::Over {
+            return;
+        }
+        let (token, value) = (
+            term.token(),
+            (1 << 40) + LAST_VALUE.replace(LAST_VALUE.get() + 1),
+        );
+        let began = world.order.borrow().begin();
+        let result = handle
+            .write(Write::Invoice(token.get(), last + 1, value))
+            .await;
+        let has_ended = process.leadership.token() != Some(token);
+        match result {
+            Ok((position, _)) => {
+                world.count(if has_ended {
+                    Event::JobWriteOutlivedTerm
+                } else {
+                    Event::JobWrite
+                });
+                world.order.borrow_mut().on_write(began, value, position);
+            }
+            Err(error) if error.may_have_been_applied() => return,
+            Err(error) => {
+                if error == RequestError::TermEnded {
+                    assert!(has_ended, "a write was refused during its term {token}");
+                    world.count(Event::JobWriteFenced);
+                }
+                return world.order.borrow_mut().on_refused(value);
+            }
+        }
+    }
+}

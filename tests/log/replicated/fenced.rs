@@ -284,11 +284,12 @@ async fn a_write_stays_bound_when_its_session_expires() {
     let Some(RaftMessage::Forward(mut forward)) = copy.take() else {
         unreachable!()
     };
-    // Opens as many sessions as the table holds, just ahead of the write. The leader learns of both only as a follower.
+    // Opens as many sessions as the table holds, which evicts the leader's. It learns that from its next write, as a follower.
     let open = |nonce: u64| [&[0xfe][..], &nonce.to_le_bytes()].concat().into();
     forward.proposals = (0..4_096).map(open).collect();
     let node = cluster.group.nodes.get_mut(&leader).unwrap();
     node.on_receive(leader % 3 + 1, RaftMessage::Forward(forward));
+    cluster.group.run(ms(200)).await;
     cluster.group.deaf = Some(leader);
     let mut write = pin!(bank.write(deposit(1)));
     assert!(futures::poll!(&mut write).is_pending());

@@ -1,4 +1,5 @@
-//! A seeded simulation of services that replicate a typed state, on virtual time. Callers write and read on random nodes.
+//! A seeded simulation of services that replicate a typed state, on virtual time. Callers write and read on random nodes, and the
+//! leader runs a job.
 //!
 //! A run has a period of random faults, and then a stable period with a rolling restart, in which every accepted request must succeed.
 //! A single `STREAMRAFT_SEED` prints the faults and the logs of the nodes.
@@ -6,6 +7,7 @@
 mod callers;
 #[path = "../../services/executor.rs"]
 mod executor;
+mod jobs;
 mod network;
 mod script;
 mod state;

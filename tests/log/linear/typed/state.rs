@@ -19,12 +19,17 @@ thread_local! {
 pub(super) struct Registers {
     pub(super) values: BTreeMap<Key, Value>,
     pub(super) count: u64,
+    /// The last number that a job has written, and that job's token.
+    pub(super) invoice: u64,
+    token: u64,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Write {
     Put(Key, Value),
     Cas(Key, Option<Value>, Value),
+    /// The token of a job, the next number, and a value that identifies the write.
+    Invoice(u64, u64, Value),
 }
 
 impl StateMachine for Registers {
@@ -36,6 +41,16 @@ impl StateMachine for Registers {
         let (key, op, value) = match command {
             Write::Put(key, value) => (key, Op::Put(value), value),
             Write::Cas(key, expected, value) => (key, Op::Cas(expected, value), value),
+            Write::Invoice(token, number, value) => {
+                let newest = self.token;
+                assert!(
+                    token >= newest,
+                    "a write of term {token} follows one of term {newest}"
+                );
+                assert_eq!(number, self.invoice + 1, "a job has written a stale number");
+                (self.token, self.invoice) = (token, number);
+                (Key::MAX, Op::Put(value), value)
+            }
         };
         APPLIED.with_borrow_mut(|applied| match applied.get(self.count as usize) {
             Some(first) => assert_eq!(*first, value, "two nodes applied different commands"),

@@ -21,7 +21,7 @@ use tracing::Level;
 use super::executor::{Executor, Pid};
 use super::network::{self, Inbox, Network};
 use super::state::{APPLIED, Registers};
-use super::{callers, script};
+use super::{callers, jobs, script};
 use crate::linear::book::Book;
 use crate::linear::history::Value;
 use crate::linear::order::Order;
@@ -42,6 +42,9 @@ pub(super) enum Event {
     WriteNeverSent,
     WriteRefused,
     WriteUnknown,
+    JobWrite,
+    JobWriteFenced,
+    JobWriteOutlivedTerm,
     Crash,
     LostDisk,
     Partition,
@@ -63,6 +66,9 @@ impl Event {
         Self::WriteNeverSent,
         Self::WriteRefused,
         Self::WriteUnknown,
+        Self::JobWrite,
+        Self::JobWriteFenced,
+        Self::JobWriteOutlivedTerm,
         Self::Crash,
         Self::LostDisk,
         Self::Partition,
@@ -172,6 +178,7 @@ impl World {
             false => Level::ERROR,
         });
         APPLIED.take();
+        jobs::LAST_VALUE.take();
         let world = Rc::new(Self::new(seed));
         runtime.block_on(async {
             Replica::begin_simulation(seed, UNIX_EPOCH + Duration::from_secs(1_800_000_000));
@@ -202,6 +209,7 @@ impl World {
     pub(super) fn start(self: &Rc<Self>, id: u64) {
         let config = Config::with_id(id, 1..=self.size).unwrap();
         let config = config.election_timeout(ms(200)).heartbeat_interval(ms(60));
+        let config = config.drain_timeout(ms(self.pick(&[0, 300])));
         let store = Troubled::after_crash(&self.disks[&id]);
         let mut raft = Raft::new(config, self.limits, store).unwrap();
         let ((handle, applying), leadership) = (raft.replicate(), raft.leadership());
@@ -244,6 +252,8 @@ impl World {
             stop: RefCell::new(Some(stop)),
         });
         self.processes.borrow_mut().insert(id, Rc::clone(&process));
+        let job = jobs::run(Rc::clone(self), Rc::clone(&process));
+        self.executor.spawn(Some(pid), job);
         let started = self.order.borrow().begin();
         let watching = callers::watch(Rc::clone(self), process, started);
         self.executor.spawn(Some(pid + 1), applying);

@@ -4,6 +4,8 @@
 //! [`Sessions`] remember which of them have run. The log sees only proposals.
 
 mod encoding;
+#[cfg(feature = "replicated")]
+mod label;
 mod limits;
 mod request;
 mod table;

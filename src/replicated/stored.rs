@@ -7,6 +7,8 @@
 //! | that many | the sessions, which include the active rules |
 //! | the rest | the state, as a [document](super::document) |
 
+use std::io::{self, Read};
+
 use bytes::{Buf, Bytes};
 
 use super::StateMachine;
@@ -40,12 +42,7 @@ impl<T: StateMachine> Stored<T> {
     }
 
     pub(super) fn decode(snapshot: &[u8], position: LogPosition) -> Result<Self, String> {
-        let mut rest = snapshot.strip_prefix(&MAGIC).ok_or(
-            "it was written by a newer release or through the byte-level API: run the program that wrote it",
-        )?;
-        let len = rest.try_get_u64_le().ok();
-        let parts = len.and_then(|len| rest.split_at_checked(len.try_into().ok()?));
-        let (sessions, state) = parts.ok_or("it is truncated")?;
+        let (sessions, state) = split(snapshot)?;
         // The sessions come first, because newer rules explain a state that cannot be read.
         let sessions = Sessions::decode(new_sessions(T::RULES).limits(), sessions);
         let sessions = sessions.map_err(|error| error.to_string())?;
@@ -67,11 +64,43 @@ impl<T: StateMachine> Stored<T> {
 
     /// Begins a snapshot that can be finished without the state. Its error is only the cause, without the words of [`unstorable`].
     pub(super) fn capture(&self) -> Capture<Bytes> {
-        let sessions = self.sessions.encode();
+        self.capture_with(&self.sessions)
+    }
+
+    pub(super) fn capture_with(&self, sessions: &Sessions) -> Capture<Bytes> {
+        let sessions = sessions.encode();
         Capture::new(&self.state, Draft::new, Draft::len, move |state| {
             Ok(join(&sessions, state.finish::<T>()?))
         })
     }
+}
+
+/// The sessions and the state of a snapshot.
+fn split(snapshot: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
+    let mut rest = snapshot.strip_prefix(&MAGIC).ok_or(
+        "it was written by a newer release or through the byte-level API: run the program that wrote it",
+    )?;
+    let len = rest.try_get_u64_le().ok();
+    let parts = len.and_then(|len| rest.split_at_checked(len.try_into().ok()?));
+    parts.ok_or("it is truncated")
+}
+
+/// The same snapshot with other sessions. The state keeps its bytes, so that all nodes that restore it get equal snapshots.
+pub(super) fn with_sessions(snapshot: &[u8], sessions: &Sessions) -> Result<Bytes, &'static str> {
+    Ok(join(&sessions.encode(), split(snapshot)?.1.to_vec()))
+}
+
+/// Reads only the sessions of a snapshot, whatever its type and rules. `None`: it is damaged, or no snapshot.
+pub(super) fn read_sessions(mut from: impl Read) -> io::Result<Option<Sessions>> {
+    let [mut magic, mut len] = [[0; 8]; 2];
+    from.read_exact(&mut magic)?;
+    from.read_exact(&mut len)?;
+    if magic != MAGIC {
+        return Ok(None);
+    }
+    let mut bytes = Vec::new();
+    from.take(u64::from_le_bytes(len)).read_to_end(&mut bytes)?;
+    Ok(Sessions::decode(new_sessions(u32::MAX).limits(), &bytes).ok())
 }
 
 /// Reuses the state's buffer, because a copy of a large state would raise the peak of memory.

@@ -141,9 +141,7 @@ impl Sessions {
                 None
             }
             SessionProposal::Close { session } => {
-                if let Some(closed) = self.sessions.remove(&session) {
-                    self.by_use.remove(&closed.last_used);
-                }
+                self.remove(session);
                 None
             }
         })
@@ -185,16 +183,27 @@ impl Sessions {
 
     fn open(&mut self, entry: &Entry) {
         let id = self.id_of(entry);
-        if self.sessions.len() as u64 >= self.limits.sessions
-            && let Some((_, evicted)) = self.by_use.pop_first()
-        {
-            self.sessions.remove(&evicted);
-        }
+        self.make_room();
         let state = SessionState {
             last_used: entry.index,
             ..SessionState::default()
         };
         self.insert(id, state);
+    }
+
+    /// Evicts the least recently used session if the table is full.
+    pub(super) fn make_room(&mut self) {
+        if self.sessions.len() as u64 >= self.limits.sessions
+            && let Some((_, evicted)) = self.by_use.pop_first()
+        {
+            self.sessions.remove(&evicted);
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: u64) -> Option<SessionState> {
+        let state = self.sessions.remove(&id)?;
+        self.by_use.remove(&state.last_used);
+        Some(state)
     }
 
     pub(super) fn insert(&mut self, id: u64, state: SessionState) {

@@ -1,7 +1,9 @@
 //! Backups, and the clusters that are restored from them.
 
 use std::fs;
+use std::path::Path;
 
+use streamraft::ReplicaConfig;
 use streamraft::raft::{LogLimits, Raft};
 use streamraft::replicated::{Replicated, RequestError};
 use support::folder::Folder;
@@ -152,28 +154,84 @@ async fn only_a_successful_backup_removes_parts_and_only_abandoned_ones() {
     node.stop().await;
 }
 
-/// The sample holds a snapshot with its sessions, so it also fixes those formats.
+/// The samples hold a snapshot with its sessions, so they also fix those formats.
 #[tokio::test]
 async fn a_stored_backup_still_restores() {
     if !support::program::in_own_process(256) {
         return;
     }
-    const NAME: &str = "store/replicated_backup.hex";
-    let [old, new] = [Folder::new(), Folder::new()];
-    let file = old.join("backup");
-    if !support::sample::folder().join(NAME).exists() {
-        let node = Running::start(&alone(&old));
-        node.bank.write(deposit(5)).await.unwrap();
+    for (name, is_named) in [
+        ("store/replicated_backup.hex", false),
+        ("store/named_backup.hex", true),
+    ] {
+        let [old, new, other] = [(); 3].map(|()| Folder::new());
+        let file = old.join("backup");
+        if !support::sample::folder().join(name).exists() {
+            let node = Running::start(&alone(&old));
+            node.bank.write(deposit(5)).await.unwrap();
+            node.bank.backup(&file).await.unwrap();
+            assert_sample(name, &fs::read(&file).unwrap());
+        }
+        fs::write(&file, sample(name)).unwrap();
+        let elsewhere = Replicated::<Bank>::restore(staging(&other), &file).await;
+        assert_eq!(elsewhere.is_err(), is_named, "{name}");
+        Replicated::<Bank>::restore(alone(&new), &file)
+            .await
+            .unwrap();
+        let node = Running::start(&alone(&new));
+        assert_eq!(node.bank.write(deposit(1)).await, Ok(6));
         node.bank.backup(&file).await.unwrap();
-        assert_sample(NAME, &fs::read(&file).unwrap());
+        node.stop().await;
     }
-    fs::write(&file, sample(NAME)).unwrap();
-    Replicated::<Bank>::restore(alone(&new), &file)
+}
+
+fn staging(data_dir: &Path) -> ReplicaConfig {
+    ReplicaConfig::new("staging", [""; 0], data_dir)
+}
+
+#[tokio::test]
+async fn another_services_backup_is_restored_only_by_name_and_is_never_replaced() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    let [old, new, again] = [(); 3].map(|()| Folder::new());
+    let (bank, file) = (Running::start(&alone(&old)), old.join("backup"));
+    bank.bank.write(deposit(5)).await.unwrap();
+    bank.bank.backup(&file).await.unwrap();
+    let refused = [
+        Replicated::<Bank>::restore(staging(&new), &file).await,
+        Replicated::<Bank>::import(staging(&new), "shop", &file).await,
+    ];
+    for error in refused.map(|it| it.unwrap_err().to_string()) {
+        assert!(
+            error.contains("a backup of the service \"bank\""),
+            "{error}"
+        );
+    }
+    Replicated::<Bank>::import(staging(&new), " bank\n", &file)
         .await
         .unwrap();
-    let node = Running::start(&alone(&new));
-    assert_eq!(node.bank.write(deposit(1)).await, Ok(6));
-    node.stop().await;
+    let copy = Running::start(&staging(&new));
+    assert_eq!(copy.bank.write(deposit(1)).await, Ok(6));
+
+    let before = fs::read(&file).unwrap();
+    let error = copy.bank.backup(&file).await.unwrap_err().to_string();
+    assert!(
+        error.contains("a backup of the service \"bank\""),
+        "{error}"
+    );
+    assert_eq!(fs::read(&file).unwrap(), before);
+    bank.bank.backup(&file).await.unwrap();
+
+    // The copy writes its own name, and replaces files that are no backups.
+    for content in [&b""[..], &before[..50], &[7; 100]] {
+        fs::write(&file, content).unwrap();
+        copy.bank.backup(&file).await.unwrap();
+    }
+    Replicated::<Bank>::restore(staging(&again), &file)
+        .await
+        .unwrap();
+    stop_all([bank, copy]).await;
 }
 
 #[tokio::test]

@@ -59,6 +59,7 @@ spec:
               value: orders-0.orders:7000,orders-1.orders:7000,orders-2.orders:7000
             # Keeps other pods out. Create the secret first:
             #   kubectl create secret generic orders-peers --from-literal=secret=$(openssl rand -hex 32)
+            # For a cluster that runs without a secret, first roll out the value SECRET,none.
             - name: ORDERS_PEERS_SECRET
               valueFrom: { secretKeyRef: { name: orders-peers, key: secret } }
             - name: ORDERS_DATA_DIR

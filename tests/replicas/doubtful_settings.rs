@@ -88,7 +88,13 @@ async fn a_leftover_value_is_no_excuse_while_the_intended_service_has_a_leader()
     let beside = async {
         leadership.elected().await;
         let doubtful = settings(&[("CLUSTER", "prod#1 # see #2"), ("REGISTER", &address)]);
-        assert_refused(lead(doubtful).await, "ORDERS_CLUSTER");
+        let refused = lead(doubtful).await;
+        let error = refused.as_ref().unwrap_err().to_string();
+        assert!(
+            error.contains("also names a leader for \"prod#1\""),
+            "{error}"
+        );
+        assert_refused(refused, "ORDERS_CLUSTER");
     };
     intended.run(pending::<()>(), beside).await.unwrap();
 }

@@ -52,25 +52,29 @@ pub(crate) async fn declare_new<R: Register>(register: &R, name: &str) -> Result
 }
 
 impl Doubt {
-    /// Whether the service exists in `register`, and the one that was probably meant has no leader beside it.
-    pub(crate) async fn allows<R: Register>(
+    /// Requires that the service exists in `register`, and that the one that was probably meant has no leader beside it.
+    ///
+    /// The outer error is that of the register. The inner one refuses the settings.
+    pub(crate) async fn check<R: Register>(
         &self,
         register: &R,
         name: &str,
-    ) -> Result<bool, BoxError> {
+    ) -> Result<Result<(), ReplicaError>, BoxError> {
         if matches!(look_up(register, name).await?, Found::Nothing(_)) {
-            return Ok(false);
+            return Ok(Err(self.refusal()));
         }
         let opened = (register as &(dyn std::any::Any + Send + Sync)).downcast_ref::<Opened>();
         let other = self
             .meant
             .as_deref()
             .and_then(|it| Some((opened?.renamed(it)?, it)));
-        Ok(match other {
-            // This replica may lack the right to read the other place.
-            Some((other, meant)) => look_up(&other, meant).await.ok() != Some(Found::InUse),
-            None => true,
-        })
+        // This replica may lack the right to read the other place.
+        if let Some((other, meant)) = other
+            && look_up(&other, meant).await.ok() == Some(Found::InUse)
+        {
+            return Ok(Err(self.conflict(meant)));
+        }
+        Ok(Ok(()))
     }
 }
 
@@ -97,8 +101,7 @@ impl ReplicaConfig {
         name: &str,
     ) -> Result<Result<(), ReplicaError>, BoxError> {
         if let Some(doubt) = self.doubt() {
-            let is_allowed = doubt.allows(register, name).await?;
-            return Ok(is_allowed.then_some(()).ok_or_else(|| doubt.refusal()));
+            return doubt.check(register, name).await;
         }
         if self.may_declare_new() && declare_new(register, name).await? {
             let setting = self.name("new_cluster");

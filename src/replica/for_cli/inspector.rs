@@ -191,13 +191,8 @@ impl Inspector {
             return Ok(());
         };
         // The caller's next operation reports a register that fails.
-        match doubt
-            .allows(&self.register, self.config.service_name())
-            .await
-        {
-            Ok(false) => Err(doubt.refusal()),
-            Ok(true) | Err(_) => Ok(()),
-        }
+        let checked = doubt.check(&self.register, self.config.service_name());
+        checked.await.unwrap_or(Ok(()))
     }
 
     /// Creates the empty value, unless the register knows the service or a setting is doubtful. Returns whether it has written, and

@@ -83,7 +83,7 @@ fn a_wrong_setting_is_named_with_its_cause_and_without_the_secret() {
     );
     let commented = file(folder, "commented", "#OLD\nNEW\n");
     let (missing, register) = (format!("{empty}.txt"), format!("file:{empty}.register"));
-    let cases: [(&[(&str, &str)], &str); 17] = [
+    let cases: [(&[(&str, &str)], &str); 19] = [
         (&[(TEXT, "")], "is empty"),
         (&[(TEXT, "5ec2e7")], "openssl rand -hex 32"),
         (&[(TEXT, &filled("NEW,nome"))], "too short"),
@@ -95,6 +95,20 @@ fn a_wrong_setting_is_named_with_its_cause_and_without_the_secret() {
         (&[(TEXT, &filled("NEW #OLD"))], "next to a comment"),
         (
             &[(TEXT, &filled("'NEW'\t# from the vault"))],
+            "next to a comment",
+        ),
+        (
+            &[(
+                TEXT,
+                &filled("NEW ; https://wiki.example.org/orders/secrets"),
+            )],
+            "next to a comment",
+        ),
+        (
+            &[(
+                TEXT,
+                &filled("'NEW'#https://wiki.example.org/orders/secrets"),
+            )],
             "next to a comment",
         ),
         (&[(FILE, &commented)], "next to a comment"),

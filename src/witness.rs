@@ -132,7 +132,7 @@ impl<I: Id + Serialize + DeserializeOwned> Witness<I> {
 
 impl<T, I> Witnessed<T, I> {
     /// A transport without a witness.
-    #[cfg(feature = "tcp")]
+    #[cfg(all(feature = "tcp", feature = "register-election"))]
     pub(crate) const fn without(transport: T) -> Self {
         Self {
             transport,
@@ -160,7 +160,7 @@ impl<T, I> Witnessed<T, I> {
     }
 
     /// The id of the witness. No connection leads to it.
-    #[cfg(feature = "tcp")]
+    #[cfg(all(feature = "tcp", feature = "register-election"))]
     pub(crate) fn witness(&self) -> Option<&I> {
         self.witness.as_ref().map(|witness| &witness.id)
     }

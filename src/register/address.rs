@@ -266,7 +266,7 @@ impl Opened {
 }
 
 /// What a replica needs to know.
-#[cfg(feature = "tcp")]
+#[cfg(all(feature = "tcp", feature = "register-election"))]
 impl Opened {
     /// All servers, as `HOST:PORT`. A malformed address can put a part of its password there, so do not log them.
     pub(crate) fn servers(&self) -> &[String] {
@@ -317,7 +317,8 @@ impl Opened {
             }
             #[cfg(feature = "object-store")]
             (Kind::Object(own), Kind::Object(other)) => own.place() != other.place(),
-            // The name of a Lease can hold neither quotes nor spaces.
+            #[cfg(feature = "kubernetes")]
+            (Kind::Kubernetes(own), Kind::Kubernetes(other)) => own.name != other.name,
             #[cfg(any(feature = "postgres", feature = "object-store", feature = "kubernetes"))]
             _ => false,
         };
@@ -349,7 +350,7 @@ pub(crate) async fn swap_or_restore<R: Register>(
 }
 
 /// A read for a caller that respects the leaders of other programs. A plain read of a Lease fails while one of them holds it.
-#[cfg(feature = "tcp")]
+#[cfg(all(feature = "tcp", feature = "register-election"))]
 pub(crate) async fn read_shared<R: Register>(
     register: &R,
 ) -> Result<Option<(Versioned, super::Others)>, super::probe::BoxError> {

@@ -77,13 +77,13 @@ impl Probe {
         self.step == Step::Passed
     }
 
-    #[cfg(feature = "tcp")]
+    #[cfg(all(feature = "tcp", feature = "register-election"))]
     pub(crate) fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
     /// Supplies an outdated version, so that the probe need not wait until the register has replaced one.
-    #[cfg(feature = "tcp")]
+    #[cfg(all(feature = "tcp", feature = "register-election"))]
     pub(crate) fn assume_outdated(&mut self, version: &str) {
         self.old.get_or_insert_with(|| version.to_owned());
     }

@@ -39,7 +39,10 @@ const ED25519: [u8; 16] = *b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x0
 pub(super) struct Key {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-    #[cfg_attr(not(feature = "file"), expect(dead_code))]
+    #[cfg_attr(
+        not(all(feature = "file", feature = "register-election")),
+        expect(dead_code)
+    )]
     pub(super) fingerprint: u128,
 }
 
@@ -47,7 +50,10 @@ pub(super) struct Key {
 pub(super) struct Encrypted {
     pub(super) io: Box<dyn Io>,
     /// The fingerprint of the key that the peer has signed with.
-    #[cfg_attr(not(feature = "file"), expect(dead_code))]
+    #[cfg_attr(
+        not(all(feature = "file", feature = "register-election")),
+        expect(dead_code)
+    )]
     pub(super) fingerprint: Option<u128>,
     /// A value that only the two ends of this TLS session know.
     pub(super) binding: [u8; 32],

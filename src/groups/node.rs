@@ -80,8 +80,8 @@ pub struct Groups<K, I = NodeId> {
     /// The group whose state was emitted last, until the owner polls again.
     unconfirmed: Option<K>,
     leaderless: Leaderless<K>,
-    /// The stream has returned `None`.
     was_polled: bool,
+    /// The stream has returned `None`.
     has_ended: bool,
 }
 

@@ -17,14 +17,15 @@ struct Seen {
 
 fn see(config: ReplicaConfig) -> Result<Seen, ReplicaError> {
     let mut id = String::new();
-    let replica = Replica::tuned(config.clone(), |election| {
+    let peers = config.peers();
+    let replica = Replica::tuned(config, |election| {
         id = election.node_id().to_string();
         election
     })?;
     // A replica has no getter for the name that its mesh announces.
     let shown = format!("{replica:?}");
     let name = shown.split("cluster: \"").nth(1).expect(&shown);
-    let peers = config.peers()?.into_iter();
+    let peers = peers?.into_iter();
     Ok(Seen {
         id,
         cluster: name

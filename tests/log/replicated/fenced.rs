@@ -85,7 +85,7 @@ impl Cluster {
     }
 
     /// Polls a write for the first time after a failover. Returns whether it was refused, and checks that the state agrees.
-    async fn is_bound(mut self, write: Write) -> bool {
+    async fn fences(mut self, write: Write) -> bool {
         self.replace_leader([deposit(10)]).await;
         let result = self.group.until(write).await;
         match (result, self.total().await) {
@@ -149,7 +149,7 @@ async fn the_table_of_the_reference_says_which_writes_of_a_job_are_bound() {
         let mut cluster = Cluster::new().await;
         let bank = cluster.own;
         let write = cluster.in_job(move |term| way(bank, term)).await;
-        assert_eq!(cluster.is_bound(write).await, is_bound, "{name}");
+        assert_eq!(cluster.fences(write).await, is_bound, "{name}");
     }
 }
 
@@ -159,7 +159,7 @@ async fn the_writes_of_run_and_of_blocking_work_are_bound() {
     let (bank, view) = (cluster.own, cluster.view.clone());
     let made = view.run(|_| async { (write(bank),) });
     let (made,) = cluster.group.until(made).await.unwrap();
-    assert!(cluster.is_bound(made).await);
+    assert!(cluster.fences(made).await);
 
     let mut cluster = Cluster::new().await;
     let bank = cluster.own;
@@ -168,7 +168,7 @@ async fn the_writes_of_run_and_of_blocking_work_are_bound() {
         .await
         .spawn_blocking(move |_| write(bank))
         .await;
-    assert!(cluster.is_bound(made).await);
+    assert!(cluster.fences(made).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,7 +176,7 @@ async fn a_job_binds_no_write_of_another_node_and_none_after_its_panic() {
     let mut cluster = Cluster::new().await;
     let other = cluster.other;
     let made = cluster.in_job(move |_| write(other)).await;
-    assert!(!cluster.is_bound(made).await);
+    assert!(!cluster.fences(made).await);
 
     let mut cluster = Cluster::new().await;
     let view = cluster.view.clone();
@@ -185,7 +185,7 @@ async fn a_job_binds_no_write_of_another_node_and_none_after_its_panic() {
     let result: Result<Option<()>, _> = cluster.group.until(job).await;
     assert!(result.unwrap_err().is_panic());
     let made = write(cluster.own);
-    assert!(!cluster.is_bound(made).await);
+    assert!(!cluster.fences(made).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -30,14 +30,14 @@ pub(super) async fn run(world: Rc<World>, process: Rc<Process>) {
     match world.up_to(2) {
         0 => {
             view.each(async |term| bill(&world, &process, handle, term).await)
-                .await
+                .await;
         }
         // Nothing cancels the tasks of these two forms when the lease is lost.
         1 => view.each(async |term| spawn(handle.clone(), term)).await,
         _ => {
             view.terms()
                 .for_each(async |term| spawn(handle.during(&term), term))
-                .await
+                .await;
         }
     }
 }

@@ -8,6 +8,7 @@
 //! leader among themselves, have the highest term of all. So [`order_of`](Election::order_of) lets such a list yield.
 
 use std::cmp::Ordering;
+use std::time::Duration;
 
 use super::Election;
 use super::timestamp::Timestamp;
@@ -15,17 +16,21 @@ use crate::config::{MAX_TERM, MAX_TERM_JUMP};
 use crate::types::id::Id;
 use crate::types::membership::Membership;
 use crate::types::message::Message;
+use crate::types::wall_clock::term_of;
 
 impl<I: Id> Election<I> {
     /// `durable` can attach a store after the start, so the settings cannot tell.
     fn has_dated_terms(&self) -> bool {
-        self.has_wall_clock && self.disk() == 0
+        self.wall_clock.is_some() && self.disk() == 0
     }
 
     /// Wall-clock time as a term, or 0 if this node only counts its terms.
     pub(super) fn wall_clock_term(&self, now: Timestamp) -> u64 {
-        let clock = self.settings.wall_clock.filter(|_| self.has_dated_terms());
-        clock.map_or(0, |clock| clock.term_at(now.instant(self.settings.origin)))
+        let origin = self.settings.origin;
+        let at_origin = self.wall_clock.filter(|_| self.has_dated_terms());
+        at_origin.map_or(0, |nanos| {
+            term_of(Duration::from_nanos(nanos.get()) + (now.instant(origin) - origin))
+        })
     }
 
     /// Like `wall_clock_term`, but 0 if the peers would refuse that term as forged, because this node's clock is decades ahead.

@@ -1,5 +1,6 @@
 //! [`WallClock`]: one reading of wall-clock time, from which a core without a clock derives terms.
 
+use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use super::state::TOKENS_PER_SECOND;
@@ -12,12 +13,17 @@ pub(crate) struct WallClock {
 }
 
 impl WallClock {
-    /// Wall-clock time at `now`, as a term.
-    pub(crate) fn term_at(self, now: Instant) -> u64 {
+    /// The nanoseconds since 1970 at `instant`. Every group keeps such a number, which takes a quarter of a reading's memory.
+    pub(crate) fn nanos_at(self, instant: Instant) -> NonZeroU64 {
         let time = (self.since_1970)
-            .saturating_add(now.saturating_duration_since(self.read_at))
-            .saturating_sub(self.read_at.saturating_duration_since(now));
-        term_of(time)
+            .saturating_add(instant.saturating_duration_since(self.read_at))
+            .saturating_sub(self.read_at.saturating_duration_since(instant));
+        NonZeroU64::MIN.saturating_add(
+            time.as_nanos()
+                .saturating_sub(1)
+                .try_into()
+                .unwrap_or(u64::MAX),
+        )
     }
 }
 

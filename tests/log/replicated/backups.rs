@@ -220,6 +220,7 @@ async fn another_services_backup_is_restored_only_by_name_and_is_never_replaced(
         error.contains("a backup of the service \"bank\""),
         "{error}"
     );
+    assert!(error.ends_with("its own file"), "{error}");
     assert_eq!(fs::read(&file).unwrap(), before);
     bank.bank.backup(&file).await.unwrap();
 

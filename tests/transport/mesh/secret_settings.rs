@@ -194,7 +194,7 @@ fn a_node_on_a_network_needs_a_secret_if_only_none() {
         ];
         for error in errors.map(|it| it.map(|error| error.to_string())) {
             assert_eq!(error.is_some(), secret.is_none(), "{error:?}");
-            let parts = ["ORDERS_PEERS_SECRET: not set", "0.0.0.0:", "`SECRET,none`"];
+            let parts = ["ORDERS_PEERS_SECRET: not set", "0.0.0.0:", "append `,none`"];
             assert!(
                 error
                     .iter()

@@ -382,17 +382,19 @@ mod tests {
     };
 
     /// A cluster of one node. Its log is applied only while the returned future is polled.
-    fn alone() -> (Replica, impl Future<Output = Result<(), Failure>>) {
+    async fn alone() -> (Replica, impl Future<Output = Result<(), Failure>>) {
         let config = Config::with_id(1_u64, [1]).unwrap();
         let mut raft = Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap();
         let (client, applied) = (raft.client(), raft.applied(0));
+        let leadership = raft.leadership();
         tokio::spawn(async move { while raft.next().await.is_some() {} });
+        leadership.elected().await;
         Replica::new(client, applied, NEVER, 0)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_read_that_waits_for_a_machine_which_ends_is_refused() {
-        let (replica, applying) = alone();
+        let (replica, applying) = alone().await;
         let reader = replica.clone();
         let read = tokio::spawn(async move { reader.read(|machine| machine.applied).await });
         sleep(Duration::from_secs(60)).await;
@@ -403,7 +405,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_entry_that_cannot_be_applied_ends_the_machine_and_all_that_wait_for_it() {
-        let (replica, applying) = alone();
+        let (replica, applying) = alone().await;
         let applying = tokio::spawn(applying);
         assert_eq!(replica.read(|machine| machine.applied).await, Ok(0));
         let change = Change {

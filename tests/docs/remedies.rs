@@ -3,7 +3,7 @@
 use crate::{files, read};
 
 /// The deletions that lose no write.
-const HARMLESS: [&str; 6] = [
+const HARMLESS: [&str; 7] = [
     "delete no",
     "do not delete",
     "delete the temporary object",
@@ -12,6 +12,7 @@ const HARMLESS: [&str; 6] = [
     "delete the store of this node, which holds no entries",
     // The register's value under a name that the service gives up.
     "change the setting, and delete that",
+    "name, delete its value; otherwise stop all replicas",
 ];
 
 #[test]

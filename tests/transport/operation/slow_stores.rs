@@ -129,6 +129,7 @@ async fn a_hung_store_is_reported_at_growing_intervals_without_any_input() {
     let store = MemoryStore::new();
     store.stall();
     let mut node = Durable::new(node(1, 3), store.clone());
+    while node.get_mut().next().now_or_never().is_some() {}
     advance(Duration::from_secs(1)).await;
     node.get_mut().force_nodes([1]).unwrap();
     run(&mut node, 600).await;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use futures::SinkExt;
+use futures::{SinkExt, StreamExt};
 use streamraft::replicated::Replicated;
 use streamraft::{Command, NodeId};
 use support::folder::Folder;
@@ -296,7 +296,10 @@ async fn after_force_nodes_the_cluster_grows_only_at_the_next_start() {
     let force = Command::ForceNodes(vec![NodeId::new("a").unwrap()]);
     let refusal = survivor.send(force.clone()).await;
     assert_eq!(refusal, Err(streamraft::Error::JustStarted));
-    skip(OUTAGE).await;
+    tokio::select! {
+        _ = survivor.by_ref().count() => panic!("nobody stops the node"),
+        () = skip(OUTAGE) => {}
+    }
     survivor.send(force).await.unwrap();
     site.nodes.insert('a', Running::new(survivor));
     site.write('a').await;

@@ -44,6 +44,10 @@ impl Letter {
         if *membership_version > node.membership_version || *term > node.term {
             return false;
         }
+        // Without a store, the list from the settings yields to other voters, even if those have an older term.
+        if node.membership_version.number <= 1 && membership_version.number > 2 {
+            return false;
+        }
         // Any message from a peer tells a node that is changing its voters that the peer holds the current membership.
         if node.tracks_membership
             && (*membership_version, *term) == (node.membership_version, node.term)

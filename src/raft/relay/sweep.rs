@@ -7,7 +7,6 @@
 //! session's id is never used again, and a node that is still running opens another session. But if that node also catches
 //! up by snapshot, it cannot tell whether its writes in flight have run, and they fail. So a sweep waits for absent members.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,15 +21,15 @@ const PERIOD: Duration = Duration::from_secs(600);
 /// How soon a sweep follows the removal of a member. Meanwhile, a removed leader hands over, and busy nodes use their sessions.
 const AFTER_REMOVAL: Duration = Duration::from_secs(2);
 
-/// How soon a sweep follows the return of a member. Meanwhile, the member loads its snapshot and repeats its writes.
+/// How soon a periodic sweep follows the return of a member. Meanwhile, the member loads its snapshot and repeats its writes.
 const AFTER_RETURN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Sweep<I> {
     membership: Arc<Membership<I>>,
     due_at: Instant,
-    /// When each member was last seen to be absent. A removed member no longer delays a sweep.
-    absences: BTreeMap<I, Instant>,
+    /// For how long no member must have been absent before the next sweep.
+    margin: Duration,
     /// A session is idle if it has no entry after this index.
     idle_after: u64,
 }
@@ -40,7 +39,7 @@ impl<I: Id> Sweep<I> {
         Self {
             membership: Arc::clone(log.state().hard_state().membership()),
             due_at: now + PERIOD,
-            absences: BTreeMap::new(),
+            margin: AFTER_RETURN,
             idle_after: log.last().index,
         }
     }
@@ -53,20 +52,18 @@ impl<I: Id> Sweep<I> {
             let mut members = before.voters.iter().chain(&before.learners);
             if members.any(|id| !membership.contains(id)) {
                 (self.due_at, self.idle_after) = (now + AFTER_REMOVAL, log.last().index);
-                self.absences.retain(|id, _| membership.contains(id));
+                self.margin = AFTER_REMOVAL;
             }
         }
-        for id in log.absent_followers() {
-            self.absences.insert(id.clone(), now);
+        if self.due_at < now + self.margin && log.has_absent_follower() {
+            self.due_at = now + self.margin;
         }
-        let is_due =
-            now >= self.due_at && self.absences.values().all(|at| *at + AFTER_RETURN <= now);
-        if !is_due || applied < self.idle_after.min(log.last().index) {
+        if now < self.due_at || applied < self.idle_after.min(log.last().index) {
             return None;
         }
         // Without a leader, the sweep stays due, because this node may be the next one.
         let is_leader = log.state().leader()? == log.election().node_id();
-        self.due_at = now + PERIOD;
+        (self.due_at, self.margin) = (now + PERIOD, AFTER_RETURN);
         let idle_after = std::mem::replace(&mut self.idle_after, log.last().index);
         is_leader.then_some(idle_after)
     }

@@ -7,6 +7,7 @@
 //! session's id is never used again, and a node that is still running opens another session. But if that node also catches
 //! up by snapshot, it cannot tell whether its writes in flight have run, and they fail. So a sweep waits for absent members.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,9 @@ const PERIOD: Duration = Duration::from_secs(600);
 const AFTER_REMOVAL: Duration = Duration::from_secs(2);
 
 /// How soon a periodic sweep follows the return of a member. Meanwhile, the member loads its snapshot and repeats its writes.
+///
+/// After a removal, only a member that has needed a snapshot gets this long, because no other can lose the outcome of its writes. A
+/// removal usually comes with a rolling restart, which would otherwise delay each of its sweeps.
 const AFTER_RETURN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -30,6 +34,8 @@ pub(super) struct Sweep<I> {
     due_at: Instant,
     /// For how long no member must have been absent before the next sweep.
     margin: Duration,
+    /// When each member was last seen to need a snapshot.
+    needed_snapshot: BTreeMap<I, Instant>,
     /// A session is idle if it has no entry after this index.
     idle_after: u64,
 }
@@ -40,6 +46,7 @@ impl<I: Id> Sweep<I> {
             membership: Arc::clone(log.state().hard_state().membership()),
             due_at: now + PERIOD,
             margin: AFTER_RETURN,
+            needed_snapshot: BTreeMap::new(),
             idle_after: log.last().index,
         }
     }
@@ -53,12 +60,21 @@ impl<I: Id> Sweep<I> {
             if members.any(|id| !membership.contains(id)) {
                 (self.due_at, self.idle_after) = (now + AFTER_REMOVAL, log.last().index);
                 self.margin = AFTER_REMOVAL;
+                self.needed_snapshot.retain(|id, _| membership.contains(id));
             }
         }
         if self.due_at < now + self.margin && log.has_absent_follower() {
             self.due_at = now + self.margin;
         }
-        if now < self.due_at || applied < self.idle_after.min(log.last().index) {
+        for id in log.followers_that_need_a_snapshot() {
+            self.needed_snapshot.insert(id.clone(), now);
+        }
+        let is_loading = || {
+            self.needed_snapshot
+                .values()
+                .any(|at| now < *at + AFTER_RETURN)
+        };
+        if now < self.due_at || is_loading() || applied < self.idle_after.min(log.last().index) {
             return None;
         }
         // Without a leader, the sweep stays due, because this node may be the next one.

@@ -231,13 +231,15 @@ impl<I: Id> Replication<I> {
         snapshot.max(self.limits.trailing)
     }
 
-    /// The members that this node leads, and that are unreachable or need a snapshot.
-    pub(in crate::raft) fn absent_followers(&self) -> impl Iterator<Item = &I> {
-        let is_absent = |it: &&FollowerProgress<I>| it.needs_snapshot() || !self.is_live(it);
-        self.follower_progress()
-            .iter()
-            .filter(is_absent)
-            .map(|it| &it.id)
+    /// Whether this node leads a member that is unreachable or needs a snapshot.
+    pub(in crate::raft) fn has_absent_follower(&self) -> bool {
+        let mut followers = self.follower_progress().iter();
+        followers.any(|it| it.needs_snapshot() || !self.is_live(it))
+    }
+
+    pub(in crate::raft) fn followers_that_need_a_snapshot(&self) -> impl Iterator<Item = &I> {
+        let followers = self.follower_progress().iter();
+        followers.filter(|it| it.needs_snapshot()).map(|it| &it.id)
     }
 
     fn live_followers(&self) -> impl Iterator<Item = &FollowerProgress<I>> {

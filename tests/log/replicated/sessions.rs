@@ -185,31 +185,37 @@ async fn a_sweep_waits_until_an_unreachable_member_has_caught_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_leaves_a_returning_member_its_minute() {
-    // The node that is absent, and whether it returns before or after node 3 is removed.
-    for (absent, returns_first) in [(2, true), (2, false), (3, false)] {
-        let (mut group, [_first, _second, removed]) = slow_three(LogLimits::default()).await;
+async fn a_removal_leaves_a_member_that_returns_by_snapshot_its_minute() {
+    // The node that is absent, whether it needs a snapshot, and whether it returns before node 3 is removed.
+    for case @ (absent, is_behind, returns_first) in [
+        (2, true, true),
+        (2, true, false),
+        (2, false, true),
+        (3, true, false),
+    ] {
+        let (mut group, [first, _second, removed]) = slow_three(short_log()).await;
         burst(&mut group, &removed, 10).await;
         run_minutes(&mut group, 2).await;
         group.deaf = Some(absent);
         group.run(Duration::from_secs(30)).await;
+        for _ in 0..4 * usize::from(is_behind) {
+            group.until(first.write(pad(600_000))).await.unwrap();
+            group.run(ms(200)).await;
+        }
         if returns_first {
             group.deaf = None;
             group.run(Duration::from_secs(10)).await;
         }
+        let before = group.nodes[&1].log().commit();
         let leader = group.nodes.get_mut(&1).unwrap();
         leader.set_nodes([1, 2]).unwrap();
         group.deaf.take_if(|id| *id == 2);
-        group.run(Duration::from_secs(40)).await;
-        // The absence of the removed node itself delays nothing.
-        let expected = usize::from(absent == 3);
-        assert_eq!(
-            closed(&group, 1).len(),
-            expected,
-            "{absent} {returns_first}"
-        );
-        group.run(Duration::from_secs(40)).await;
-        assert_eq!(closed(&group, 1).len(), 1);
+        // Neither a mere restart nor the absence of the removed node itself delays the sweep.
+        for is_swept in [absent == 3 || !is_behind, true] {
+            group.run(Duration::from_secs(40)).await;
+            let closings = group.nodes[&1].log().commit() - before;
+            assert_eq!(closings, u64::from(is_swept), "{case:?}");
+        }
     }
 }
 

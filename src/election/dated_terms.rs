@@ -25,6 +25,7 @@ impl<I: Id> Election<I> {
     }
 
     /// Wall-clock time as a term, or 0 if this node only counts its terms.
+    #[inline(never)] // Its arithmetic would make `receive` too large to inline the rest of a heartbeat.
     pub(super) fn wall_clock_term(&self, now: Timestamp) -> u64 {
         let origin = self.settings.origin;
         let at_origin = self.wall_clock.filter(|_| self.has_dated_terms());
@@ -44,7 +45,7 @@ impl<I: Id> Election<I> {
     pub(super) fn next_term(&self, now: Timestamp) -> u64 {
         let lowest = if self.would_found() {
             self.settings.first_term
-        } else if self.is_alone() || self.has_request() {
+        } else if !self.has_dated_terms() || self.is_alone() || self.has_request() {
             // This list may be only the seed of a cluster that has grown since. With a dated term, the voters that it goes on to
             // choose would outrank those of that cluster.
             0
@@ -66,9 +67,9 @@ impl<I: Id> Election<I> {
         term + 1 == self.term() || term > 0 && term == self.previous_term
     }
 
-    /// Whether this node leads a list that yields to `other`. Two sides that campaign at the same moment draw the same dated term.
-    pub(super) fn leads_stale_list(&self, other: &Membership<I>) -> bool {
-        self.leads() && self.has_dated_terms() && self.membership().yields_to(other)
+    /// Whether this node's list yields to `other`. Two sides that campaign at the same moment draw the same dated term.
+    pub(super) fn has_stale_own_list(&self, other: &Membership<I>) -> bool {
+        self.has_dated_terms() && self.membership().yields_to(other)
     }
 
     /// Whether the sender still has the list from its settings, whereas this node's cluster has chosen other voters. If the sender
@@ -81,12 +82,24 @@ impl<I: Id> Election<I> {
     /// Whether `other` is newer than this node's membership.
     pub(super) fn order_of(&self, other: &Membership<I>) -> Ordering {
         let own = self.membership();
-        match other.version.cmp(&own.version) {
+        let order = other.version.cmp(&own.version);
+        // No list can yield in a first election, whose instructions `benches/peers/counts` limits.
+        if own.is_listed() && other.is_listed() && own.voters.len() == other.voters.len() {
+            return order;
+        }
+        self.order_with_yield(other, order)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn order_with_yield(&self, other: &Membership<I>, order: Ordering) -> Ordering {
+        let own = self.membership();
+        match order {
             // Two lists under one version are a conflict, which the operator must hear of.
-            order if order == Ordering::Equal || self.disk() != 0 => order,
+            _ if order == Ordering::Equal || self.disk() != 0 => order,
             _ if own.yields_to(other) => Ordering::Greater,
             _ if other.yields_to(own) => Ordering::Less,
-            order => order,
+            _ => order,
         }
     }
 }

@@ -85,7 +85,7 @@ class Nodes(Kvs):
     def arguments(self, number: int) -> list[str]:
         size = len(self.members)
         peers = ",".join(f"n{other}=127.0.0.1:{port}" for other, port in enumerate(self.ports[:size]))
-        settings = [f"NODE_ID=n{number}", f"NODE_PEERS={peers}", f"NODE_DATA_DIR={self.folder}"]
+        settings = [f"NODE_ID=n{number}", f"NODE_PEERS={peers}", f"NODE_DATA_DIR={self.folder}", "NODE_NEW_CLUSTER=always"]
         return [*settings, self.node, self.kind, str(self.ports[size + number])]
 
     def is_healthy(self) -> bool:

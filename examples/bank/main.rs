@@ -2,11 +2,13 @@
 //!
 //! ```sh
 //! mkdir -p /tmp/bank
-//! BANK_DATA_DIR=/tmp/bank cargo run --example bank
+//! BANK_DATA_DIR=/tmp/bank BANK_NEW_CLUSTER=always cargo run --example bank
 //! curl -X POST localhost:8080/deposit/alice/100
 //! curl -X POST localhost:8080/transfer/alice/bob/30
 //! curl localhost:8080/balance/bob
 //! ```
+//!
+//! `always` lets a node without data found an empty cluster. For data that matters, give today's date instead, which expires.
 //!
 //! For three nodes, use an empty data directory and set `BANK_PEERS=a=127.0.0.1:7001,b=127.0.0.1:7002,c=127.0.0.1:7003`. Then start each
 //! node with its own `BANK_ID` and its own `HTTP` address, such as `BANK_ID=b HTTP=127.0.0.1:8082`.

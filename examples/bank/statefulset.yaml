@@ -1,6 +1,8 @@
-# Three pods of the example `bank`, which clients reach at http://bank-http:8080. Create the secret of the peers once, and then apply this file:
+# Three pods of the example `bank`, which clients reach at http://bank-http:8080. Run these commands once, by hand. The date permits the pods
+# to found an empty cluster, and expires, so that missing volumes are not mistaken for a new service later.
 #
 #   kubectl create secret generic bank-peers --from-literal=secret=$(openssl rand -hex 32)
+#   kubectl create configmap bank-founding --from-literal=BANK_NEW_CLUSTER=$(date +%F)
 #   kubectl apply -f statefulset.yaml
 #
 # To start with one pod, set `replicas: 1` and list only bank-0. Before you change the number of pods of a running cluster, read
@@ -87,6 +89,7 @@ spec:
               memory: 512Mi # Memory peaks during a snapshot. "Large states" in the guide has measurements.
           envFrom:
             - configMapRef: { name: bank }
+            - configMapRef: { name: bank-founding, optional: true }
           env:
             - { name: BANK_DATA_DIR, value: /data }
             - { name: BANK_PEERS_SECRET_FILE, value: /secrets/secret }

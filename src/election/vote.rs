@@ -132,7 +132,7 @@ impl<I: Id> Election<I> {
     /// least as up to date. A node whose campaign has failed never does: it may be unable to win, and must not block
     /// the nodes that can.
     fn outranks(&self, request: &PreVoteRequest) -> bool {
-        self.fit_priority() > request.priority
+        self.campaign_priority() > request.priority
             && request.term >= self.term()
             && self.membership_version() >= request.membership_version
             && self.position >= request.position
@@ -146,7 +146,7 @@ impl<I: Id> Election<I> {
         let (Role::Candidate(campaign), Some(peer)) = (&self.role, self.peers.get(index)) else {
             return false;
         };
-        let own = (self.fit_priority(), self.position, &peer.id);
+        let own = (self.campaign_priority(), self.position, &peer.id);
         let other = (request.priority, request.position, &self.settings.me);
         own > other && campaign.ballot == Ballot::PreVote
     }

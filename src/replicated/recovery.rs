@@ -195,11 +195,24 @@ impl Recovery {
         }
         // Nodes with empty disks could outvote the real survivors, and a silent one would leave the new voters without a majority.
         let mut others = self.survivors.iter().filter(|id| *id != now.me);
-        match others.find(|id| !intact.contains(id)) {
-            Some(id) => Verdict::Waiting(format!(
+        if let Some(id) = others.find(|id| !intact.contains(id)) {
+            return Verdict::Waiting(format!(
                 "{id:?} has not answered as a voter with its disk: start that node, or remove it from the setting"
-            )),
-            None => Verdict::Applies,
+            ));
         }
+        // Silent voters may only be cut off, and the setting may be a leftover. A voter is lost if it answers from another disk.
+        let is_silent = |id: &&NodeId| {
+            let disk = now.origins.get(*id).map_or(0, |it| it.disk);
+            !intact.contains(id) && (disk == 0 || disk == membership.disk_of(id))
+        };
+        let silent: Vec<_> = membership.voters.iter().filter(is_silent).collect();
+        // Only a list without any of them declares them lost. One that omits a few can be an ordinary removal.
+        if silent.len() >= membership.quorum() && silent.iter().any(|id| now.listed.contains(id)) {
+            return Verdict::Waiting(format!(
+                "{silent:?} do not answer, and may have a leader of their own: if their disks are lost, start them with empty ones, or \
+                 remove all of them from this node's peer list"
+            ));
+        }
+        Verdict::Applies
     }
 }

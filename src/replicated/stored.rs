@@ -85,7 +85,7 @@ fn split(snapshot: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
     parts.ok_or("it is truncated")
 }
 
-/// The same snapshot with other sessions. The state keeps its bytes, so that all nodes that restore it get equal snapshots.
+/// Replaces the sessions in a snapshot. The state keeps its bytes, so that all nodes that restore it get equal snapshots.
 pub(super) fn with_sessions(snapshot: &[u8], sessions: &Sessions) -> Result<Bytes, &'static str> {
     Ok(join(&sessions.encode(), split(snapshot)?.1.to_vec()))
 }

@@ -120,6 +120,12 @@ impl<I: Id> LogNode<I> {
         Ok(node)
     }
 
+    /// Makes founding depend on a permission, as in a `Replicated`.
+    #[doc(hidden)]
+    pub fn permit_founding(&mut self, is_permitted: bool) {
+        self.raft.permit_founding(is_permitted);
+    }
+
     /// Returns the replicated log and its election.
     #[must_use]
     pub fn raft(&self) -> &Replication<I> {

@@ -49,8 +49,10 @@ class Bank(Namespace):
         self.provide_volumes()
         self.kubectl(f"label namespace {self.namespace} pod-security.kubernetes.io/enforce=restricted")
         self.kubectl(f"create secret generic bank-peers --from-literal=secret={secrets.token_hex(32)}")
+        self.kubectl(f"create configmap bank-founding --from-literal=BANK_NEW_CLUSTER={time.strftime('%F')}")
         self.apply()
         self.wait_until_full()
+        self.kubectl("delete configmap bank-founding")
         self.ledger = Ledger(self.kubectl("get service bank-http -o jsonpath={.spec.clusterIP}"))
 
     def close(self) -> None:
@@ -227,6 +229,12 @@ def three(it: Bank) -> None:
     it.remove_pods(3)
 
 
+def one(it: Bank) -> None:
+    """One edit of the list removes at most half of the voters."""
+    for size in (2, 1):
+        it.remove_pods(size)
+
+
 def recover(it: Bank) -> None:
     """The leader and one follower lose their volumes."""
     survivor = max(set(names(0, 3)) - {it.leader().pod})
@@ -245,9 +253,9 @@ def recover(it: Bank) -> None:
     it.wait_for_votes(lost, "now", since)
 
 
-STEPS: dict[str, Callable[[Bank], None]] = {it.__name__: it for it in (start, grow, update, evict, kill, volume, five, three, recover)}
+STEPS: dict[str, Callable[[Bank], None]] = {it.__name__: it for it in (start, grow, update, evict, kill, volume, five, three, one, recover)}
 # The first list starts from the unchanged manifest. The last `kill` hits the survivor, so the replacements must elect a leader.
-ALL = ["start,evict,kill", "grow,update,kill,volume,five,three,recover,kill"]
+ALL = ["start,evict,kill,one", "grow,update,kill,volume,five,three,recover,kill"]
 
 
 def measure(it: Bank, step: str) -> list[str]:

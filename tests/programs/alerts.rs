@@ -233,7 +233,7 @@ impl StateMachine for Empty {
 #[tokio::test]
 async fn promtool_accepts_the_metrics_of_a_running_node() {
     let folder = Folder::new();
-    let config = ReplicaConfig::new("orders", ["a=127.0.0.1:1"], &*folder);
+    let config = ReplicaConfig::new("orders", ["a=127.0.0.1:1"], &*folder).new_cluster("always");
     let node = Replicated::<Empty>::new(config.id("a").listen("127.0.0.1:0")).expect("a node");
     // A program may install its recorder after it has created its node.
     let recorder = PrometheusBuilder::new().build_recorder();

@@ -138,7 +138,9 @@ impl StateMachine for Counter {
 async fn a_replicated_counter_continues_after_a_restart() -> Result<(), Failure> {
     let folder = Folder::new();
     for count in [1, 2] {
-        let replica = Replicated::<Counter>::new(ReplicaConfig::new("counter", [""; 0], &*folder))?;
+        let replica = Replicated::<Counter>::new(
+            ReplicaConfig::new("counter", [""; 0], &*folder).new_cluster("always"),
+        )?;
         let counter = replica.handle().with_timeout(PATIENCE);
         let mut answers = None;
         let stop = async {

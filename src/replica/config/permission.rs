@@ -57,7 +57,7 @@ impl Day {
         Some(Self(seconds / DAY_SECONDS))
     }
 
-    fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         let midnight = UNIX_EPOCH + Duration::from_secs(self.0 * DAY_SECONDS);
         let mut text = format_rfc3339_seconds(midnight).to_string();
         text.truncate("YYYY-MM-DD".len());
@@ -71,9 +71,12 @@ impl ReplicaConfig {
     /// Give today's date, such as `2027-01-04`, which is valid from the day before until the day after, in UTC. For tests and
     /// throwaway data, give `always`.
     ///
-    /// A replica that starts with a valid setting and finds no value in its register skips the
-    /// [first wait](crate::guide::registers#start-scale-and-stop). If the value was deleted under a running leader, that replica
-    /// becomes a second leader, so never compute the date in a start script.
+    /// - Replicated state [founds an empty cluster](crate::guide::replicated_cluster#found-a-cluster) only if one node has a valid setting.
+    /// - A replica that starts with a valid setting and finds no value in its register skips the
+    ///   [first wait](crate::guide::registers#start-scale-and-stop).
+    ///
+    /// Never compute the date in a start script. With a valid setting, unmounted volumes give an empty state, and a register's value
+    /// that is deleted under a running leader gives a second leader.
     pub fn new_cluster(mut self, date: impl Into<String>) -> Self {
         self.new_cluster = Some(date.into());
         self
@@ -92,13 +95,8 @@ impl ReplicaConfig {
         })
     }
 
-    /// The line that grants the permission, for the environment or the file that these settings came from.
     pub(crate) fn permission_line(&self, today: Day) -> String {
-        let (name, date) = (self.name(FIELD), today.text());
-        match self.prefix {
-            Some(_) => format!("{name}={date}"),
-            None => format!("{name} = \"{date}\""),
-        }
+        self.line(FIELD, &today.text())
     }
 }
 

@@ -24,10 +24,12 @@ pub(super) fn take_name(sessions: &mut Sessions, index: u64) -> Option<String> {
     Some(String::from_utf8_lossy(name).into_owned())
 }
 
-/// Fails if the file is a backup of another service. It reads only the beginning, because the state may be large.
+/// Fails if the file is a backup of another service. Returns the last entry of any other backup, and otherwise 0. It reads only the
+/// beginning, because the state may be large.
 #[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
-pub(super) fn check_replaceable(file: &Path, service: Option<&str>) -> io::Result<()> {
-    let read_name = || -> io::Result<Option<String>> {
+pub(super) fn check_replaceable(file: &Path, service: Option<&str>) -> io::Result<u64> {
+    let mut index = 0;
+    let mut read_name = || -> io::Result<Option<String>> {
         // Opening a pipe would block.
         if !fs::metadata(file)?.is_file() {
             return Ok(None);
@@ -37,16 +39,18 @@ pub(super) fn check_replaceable(file: &Path, service: Option<&str>) -> io::Resul
         let Some(position) = parse_header(&header) else {
             return Ok(None);
         };
-        Ok(read_sessions(&mut file)?.and_then(|mut it| take_name(&mut it, position.index)))
+        let sessions = read_sessions(&mut file)?;
+        index = position.index;
+        Ok(sessions.and_then(|mut it| take_name(&mut it, index)))
     };
     match read_name() {
         Ok(Some(other)) if Some(&*other) != service => Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
             format!("it is a backup of the service {other:?}: give each service its own file"),
         )),
-        Ok(_) => Ok(()),
+        Ok(_) => Ok(index),
         Err(error) => match error.kind() {
-            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => Ok(()),
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => Ok(0),
             kind => Err(io::Error::new(
                 kind,
                 format!(

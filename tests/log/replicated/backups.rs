@@ -186,7 +186,7 @@ async fn a_stored_backup_still_restores() {
 }
 
 fn staging(data_dir: &Path) -> ReplicaConfig {
-    ReplicaConfig::new("staging", [""; 0], data_dir)
+    ReplicaConfig::new("staging", [""; 0], data_dir).new_cluster("always")
 }
 
 #[tokio::test]

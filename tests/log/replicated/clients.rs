@@ -158,7 +158,7 @@ async fn a_node_refuses_the_clients_of_another_service_with_the_same_secret() {
     }
     support::clock::ignore_stalls();
     let folders = [Folder::new(), Folder::new()];
-    let orders = ReplicaConfig::new("orders", [""; 0], &*folders[0]);
+    let orders = ReplicaConfig::new("orders", [""; 0], &*folders[0]).new_cluster("always");
     let nodes = [orders, alone(&folders[1])].map(|it| Running::new(serving(&it).serve_queries()));
     let read = async |bank: &RemoteClient<Bank>| bank.read("alice".into()).await;
     assert_eq!(

@@ -46,7 +46,7 @@ fn the_counter_of_the_guide_continues_after_a_stop_and_after_a_kill() {
     );
     let test = "the_counter_of_the_guide_continues_after_a_stop_and_after_a_kill";
     let mut command = support::program::own_test(module_path!(), test);
-    command.env("COUNTER_DATA_DIR", &*folder);
+    command.env("COUNTER_DATA_DIR", &*folder).env("COUNTER_NEW_CLUSTER", "always");
     let stop = if cfg!(unix) { "TERM" } else { "KILL" };
     let (mut possible, mut signals) = (1..=1, vec![stop, "KILL", stop]);
     for _ in 0..12 {

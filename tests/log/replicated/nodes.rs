@@ -78,7 +78,7 @@ pub(super) async fn stop_all<B>(nodes: impl IntoIterator<Item = Running<B>>) {
 }
 
 pub(super) fn alone(data_dir: &Path) -> ReplicaConfig {
-    ReplicaConfig::new("bank", [""; 0], data_dir)
+    ReplicaConfig::new("bank", [""; 0], data_dir).new_cluster("always")
 }
 
 /// The settings of three nodes, and the ports that stay reserved for them.
@@ -88,7 +88,9 @@ pub(super) fn cluster(data_dir: &Path) -> ([ReplicaConfig; 3], [ReservedPort; 3]
         [(); 3].map(|()| ReservedPort::new().unwrap()),
     );
     let peers = [0, 1, 2].map(|at| format!("{}={}", ids[at], ports[at].address()));
-    let config = ReplicaConfig::new("bank", peers, data_dir).peers_secret(PEERS_SECRET);
+    let config = ReplicaConfig::new("bank", peers, data_dir)
+        .new_cluster("always")
+        .peers_secret(PEERS_SECRET);
     (ids.map(|id| config.clone().id(id)), ports)
 }
 
@@ -237,7 +239,11 @@ async fn an_unused_log_and_a_restore_do_not_keep_a_cluster_from_forming() {
     let ((configs, _ports), file) = (cluster(&folder), folder.join("backup"));
     let ports = [(); 2].map(|()| ReservedPort::new().unwrap());
     let peers = |ids: [&str; 2]| [0, 1].map(|at| format!("{}={}", ids[at], ports[at].address()));
-    let pair = |ids| ReplicaConfig::new("bank", peers(ids), &*folder).peers_secret(PEERS_SECRET);
+    let pair = |ids| {
+        ReplicaConfig::new("bank", peers(ids), &*folder)
+            .new_cluster("always")
+            .peers_secret(PEERS_SECRET)
+    };
     drop(Replicated::<Bank>::new(pair(["typo", "b"]).id("typo")).unwrap());
     let nodes = configs.each_ref().map(Running::start);
     nodes[0].bank.write(deposit(5)).await.unwrap();
@@ -269,7 +275,11 @@ async fn nodes_that_share_a_directory_grow_and_found_a_cluster_from_one_restored
     let peers = ports
         .each_ref()
         .map(|(id, port)| format!("{id}={}", port.address()));
-    let config = |folder: &Path, id| ReplicaConfig::new("bank", peers.clone(), folder).id(id);
+    let config = |folder: &Path, id| {
+        ReplicaConfig::new("bank", peers.clone(), folder)
+            .new_cluster("always")
+            .id(id)
+    };
     Replicated::<Bank>::restore(config(&new, "local"), old.join("backup"))
         .await
         .unwrap();

@@ -79,7 +79,9 @@ async fn the_gauge_shows_a_follower_that_keeps_reconnecting() {
             };
             peers.push(format!("{id}={address}"));
         }
-        let config = ReplicaConfig::new("notes", peers, &*folder).peers_secret(PEERS_SECRET);
+        let config = ReplicaConfig::new("notes", peers, &*folder)
+            .new_cluster("always")
+            .peers_secret(PEERS_SECRET);
         let config = config.id(me).listen(port.address().to_string());
         let node = Replicated::<Sink>::new(config.can_lead(me != "c")).unwrap();
         handles.push(node.handle().with_timeout(PATIENCE));

@@ -121,6 +121,7 @@ where
         let variable = |name: &str| match name {
             "ORDERS_ID" => Some(id.to_owned()),
             "ORDERS_PEERS" => Some(peers.clone()),
+            "ORDERS_NEW_CLUSTER" => Some("always".to_owned()),
             "ORDERS_DATA_DIR" => Some(folder.to_str()?.to_owned()),
             "ORDERS_CAN_LEAD" => Some((id == "a").to_string()),
             _ => None,

@@ -55,7 +55,7 @@ where
     let peers = ports
         .iter()
         .map(|(id, it)| format!("{id}={}", it.address()));
-    let config = ReplicaConfig::new("orders", peers, &*folder);
+    let config = ReplicaConfig::new("orders", peers, &*folder).new_cluster("always");
     let [mut a, b, c] = ["a", "b", "c"].map(|id| {
         let node = open(config.clone().id(id));
         let (view, (commands, states)) = (view(&node), node.split());

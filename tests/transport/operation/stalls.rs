@@ -38,7 +38,9 @@ async fn check(ids: &[&str], start: impl Fn(ReplicaConfig, &str) -> Leadership) 
     let ((log, _guard), folder) = (listen(Level::WARN), Folder::new());
     let ports = Vec::from_iter(ids.iter().map(|id| (id, ReservedPort::new().unwrap())));
     let peers = (ports.iter()).map(|(id, it)| format!("{id}={}", it.address()));
-    let config = ReplicaConfig::new("orders", peers, &*folder).promise(PROMISE);
+    let config = ReplicaConfig::new("orders", peers, &*folder)
+        .new_cluster("always")
+        .promise(PROMISE);
     let views = Vec::from_iter(ids.iter().map(|id| start(config.clone().id(*id), id)));
     let leader = || views.iter().position(Leadership::is_leader);
     until_async(PATIENCE, async || leader().is_some()).await;

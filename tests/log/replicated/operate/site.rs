@@ -1,5 +1,6 @@
 //! [`Site`]: the machines of an operator, who deploys the same settings on all of them.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -22,6 +23,8 @@ pub(super) struct Site<B = ReplicatedHandle<Bank>> {
     pub(super) nodes: BTreeMap<char, Running<B>>,
     pub(super) list: &'static str,
     pub(super) recover_from: String,
+    /// The permission to found a cluster. It expires when the cluster is first full.
+    pub(super) new_cluster: Cell<&'static str>,
     /// The sum of the acknowledged deposits.
     pub(super) total: u64,
     pub(super) log: Log,
@@ -148,6 +151,7 @@ impl<B: Kind> Site<B> {
             nodes: BTreeMap::new(),
             list,
             recover_from: String::new(),
+            new_cluster: Cell::new("always"),
             total: 0,
             log,
             folder: Folder::new(),
@@ -180,6 +184,7 @@ impl<B: Kind> Site<B> {
             .listen(self.ports[&node].address().to_string());
         config
             .peers_secret(PEERS_SECRET)
+            .new_cluster(self.new_cluster.get())
             .recover_from(&self.recover_from)
     }
 
@@ -258,6 +263,7 @@ impl<B: Kind> Site<B> {
                 .ok_or_else(|| format!("{states:?}"))
         })
         .await;
+        self.new_cluster.set("2020-01-01");
     }
 
     pub(super) async fn logs(&self, text: &str) {

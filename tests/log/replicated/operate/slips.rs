@@ -118,7 +118,9 @@ async fn services_and_nodes_share_a_directory_and_a_replacement_joins_there() {
     for node in "bcd".chars() {
         std::os::unix::fs::symlink(&shared, site.folder.join(node.to_string())).unwrap();
     }
-    let other = Running::start(&streamraft::ReplicaConfig::new("orders", [""; 0], &shared));
+    let other = Running::start(
+        &streamraft::ReplicaConfig::new("orders", [""; 0], &shared).new_cluster("always"),
+    );
     other.bank.write(deposit(7)).await.unwrap();
     site.start_all("abc").await;
     site.assert_full().await;
@@ -249,7 +251,8 @@ fn a_misspelled_limit_still_holds_new_rules_back() {
         ("BANK_ALLOW_ROLES", "admin", 2, true),
     ] {
         let folder = Folder::new();
-        let output = output_with(&[("BANK_DATA_DIR", folder.to_str().unwrap()), (name, value)]);
+        let data_dir = ("BANK_DATA_DIR", folder.to_str().unwrap());
+        let output = output_with(&[data_dir, ("BANK_NEW_CLUSTER", "always"), (name, value)]);
         assert!(
             output.contains(&format!("active rules: {rules}")),
             "{output}"

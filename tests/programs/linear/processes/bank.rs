@@ -8,10 +8,11 @@ use super::asking::{Asker, Heard};
 use super::nodes::{Node, Nodes};
 use super::{HEALING, until};
 
-/// Starts the example with only a data directory, and waits until it is ready.
+/// Starts the example as a single node, and waits until it is ready.
 async fn start(node: &mut Node, asker: &Asker) {
     let mut command = Command::new(support::program::of_example("bank"));
     command.env("BANK_DATA_DIR", &node.data);
+    command.env("BANK_NEW_CLUSTER", "always");
     command.env("HTTP", node.http.to_string());
     node.run(command).unwrap();
     let is_ready = async || match asker.get(node.http, "/ready").await {

@@ -53,6 +53,7 @@ async fn new_release() {
 fn alone(node: &Node, release: &str) -> Command {
     let mut command = own_test(module_path!(), release);
     command.env("BANK_DATA_DIR", &node.data);
+    command.env("BANK_NEW_CLUSTER", "always");
     command.env("BANK_CLIENT_LISTEN", node.clients.to_string());
     command.env("HTTP", node.http.to_string());
     command

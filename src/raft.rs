@@ -23,6 +23,7 @@ mod compaction;
 mod entry;
 mod error;
 mod feed;
+pub(crate) mod history;
 mod leader_finder;
 mod limits;
 mod message;
@@ -58,7 +59,7 @@ pub use message::{
 };
 pub use node::Raft;
 #[cfg(feature = "replicated")]
-pub(crate) use node::{Origin, ReplayHandle, Rewind};
+pub(crate) use node::{Origin, ReplayHandle, SaveRequest};
 #[doc(hidden)]
 pub use replication::Read;
 pub use replication::{LogStats, ReadIndex, Replication};

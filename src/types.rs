@@ -6,5 +6,7 @@ pub(crate) mod id;
 pub(crate) mod id_check;
 pub(crate) mod membership;
 pub(crate) mod message;
+#[cfg(feature = "serde")]
+pub(crate) mod shared;
 pub(crate) mod state;
 pub(crate) mod wall_clock;

@@ -141,6 +141,9 @@ part_processes() {
   STREAMRAFT_FAULTS=500 if_full --test programs -- faults::
 }
 
+part failed-sync release 'a log survives a real sync that fails; needs root and a loop device' 'src/raft/store*' tests/programs/disk
+part_failed_sync() { tests/run --test programs -- --ignored failed_sync::a_log; }
+
 part mutants shared 'injected bugs that the tests must catch; full: three hours'
 part_mutants() {
   tests/mutants/run --check

@@ -76,10 +76,10 @@ def peak_memory(member: Member) -> int:
 
 
 class Nodes(Kvs):
-    """Three processes of `typed_node`."""
+    """Processes of `typed_node`."""
 
-    def __init__(self, program: str, folder: Path, kind: str, megabytes: float) -> None:
-        super().__init__("env", folder)
+    def __init__(self, program: str, folder: Path, kind: str, megabytes: float, size: int = 3) -> None:
+        super().__init__("env", folder, size)
         self.node, self.kind, self.users = program, kind, int(megabytes * USERS_PER_MEGABYTE)
 
     def arguments(self, number: int) -> list[str]:

@@ -232,7 +232,7 @@ async fn serve<M: Map>(listener: TcpListener) -> Result<(), Failure> {
         .with_state(node.handle().with_timeout(Duration::from_secs(120)));
     tokio::spawn(axum::serve(listener, routes).into_future());
     tokio::spawn(print_states(node.leadership()));
-    Ok(tokio::spawn(node.run(pending::<()>(), pending::<()>())).await??)
+    Ok(tokio::spawn(node.run(pending::<()>(), streamraft::Replica::stop_signal())).await??)
 }
 
 /// Prints each state in the form of the `kv` example.

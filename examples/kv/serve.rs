@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::{FutureExt, StreamExt};
 use serde_json::{Value, json};
-use streamraft::raft::{DiskLog, LogLimits, LogStoreError, Raft, RaftMessage, SessionRequest};
+use streamraft::raft::{DiskLog, LogLimits, Raft, RaftMessage, SessionRequest};
 use streamraft::transport::Mesh;
 use streamraft::{Config, NodeState, Over, OverError};
 use tokio::net::TcpListener;
@@ -115,8 +115,8 @@ async fn drive(mut node: Over<Node, Connections>, mut work: Work) -> Result<(), 
                         shown = line;
                     }
                 }
-                // A node with a full disk logs that, and continues when there is room again. Any other error of the log is final.
-                Some(Err(OverError::Node(LogStoreError::Full(_)))) => {}
+                // A node with a full disk or deleted files logs that, and continues when it can. Any other error of the log is final.
+                Some(Err(OverError::Node(error))) if error.is_recoverable() => {}
                 Some(Err(OverError::Node(failure))) => return Err(failure.into()),
                 Some(Err(error)) => tracing::error!("{error}"),
             },

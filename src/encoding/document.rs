@@ -22,6 +22,7 @@ mod explain;
 mod learned;
 mod notes;
 mod records;
+mod specimen;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -36,7 +37,9 @@ use serde::de::DeserializeOwned;
 use crate::encoding::digest::{MAX_LEVELS, Mode};
 use difference::{MAX_KEY, summary};
 use notes::Notes;
-use records::{Cursor, MAX_DEPTH, splice};
+use records::{Cursor, MAX_DEPTH};
+#[cfg(any(test, feature = "replicated"))]
+pub(crate) use specimen::Specimen;
 
 /// How many fields of one document are tested at most. Each test decodes the whole document.
 const MAX_TESTS: usize = 1_024;
@@ -127,44 +130,6 @@ impl Draft {
         let ids = self.default_ids::<T>()?;
         self.body.extend(ids.iter().flat_map(|id| id.to_le_bytes()));
         Ok(self.body)
-    }
-}
-
-/// An encoded state for a comparison of replicas. Its digest ignores types, because all releases must find the same default fields.
-pub(crate) struct Specimen(Draft);
-
-impl Specimen {
-    pub(crate) fn new<T: Serialize>(value: &T) -> Result<Self, String> {
-        caught(|| writer::draft(value, Mode::Fast, MAX_LEVELS)).map(Self)
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// A digest for comparing replicas. It ignores the order of fields, of entries and of elements, and all fields that are empty or
-    /// have their default. So two releases agree on it even if only one of them knows a new field.
-    ///
-    /// It tests each field afresh, and uses nothing that the process has [`learned`]. A default can depend on other fields, so replicas
-    /// that had learned it from different states would report different digests for equal states.
-    pub(crate) fn fingerprint<T: Serialize + DeserializeOwned>(&self) -> Result<u64, String> {
-        let draft = &self.0;
-        let cells = candidates::cells(draft)?;
-        let mut values = Vec::new();
-        for group in candidates::groups(&cells).into_iter().take(MAX_TESTS) {
-            let is_empty = records::fingerprint(group.value, &draft.notes.names)? == 0;
-            if is_empty || !group.can_hide() {
-                continue;
-            }
-            if caught(|| Ok(draft.has_digest_of(&draft.without::<T>(&[&group])?))) == Ok(true) {
-                values.extend(group.values());
-            }
-        }
-        // Splicing copies the whole state.
-        if values.is_empty() {
-            return records::fingerprint(&draft.body, &draft.notes.names);
-        }
-        records::fingerprint(&splice(&draft.body, values, NIL), &draft.notes.names)
     }
 }
 

@@ -17,8 +17,6 @@ pub(super) struct Feeder {
     sender: PollSender<FeedItem>,
     /// The index of the next entry to send.
     next: u64,
-    /// The entries up to this index are sent even if the log does not know yet that they are committed.
-    replay_end: u64,
     /// The snapshot that is being sent, and the offset of its next part.
     snapshot: Option<(Snapshot, u64)>,
     /// The entry after which the state is compared, until the stream knows it.
@@ -32,16 +30,10 @@ impl Feeder {
         let feeder = Self {
             sender: PollSender::new(sender),
             next: after.saturating_add(1),
-            replay_end: 0,
             snapshot: None,
             compared: None,
         };
         (feeder, AppliedStream::new(feed, after, reporter))
-    }
-
-    /// Sends the entries up to `index`, which must be in the store, without waiting for the commit index.
-    pub(super) fn replay_to(&mut self, index: u64) {
-        self.replay_end = index;
     }
 
     /// Asks the state machine for its state after the entry at `index`. No effect if it gets past that entry first.
@@ -68,7 +60,7 @@ impl Feeder {
                 let sent = self.sender.send_item(FeedItem::Compare(index));
                 sent.map_err(|_| FeedError::Dropped)?;
             }
-            if self.next > core.commit().max(self.replay_end) {
+            if self.next > core.commit() {
                 return Poll::Pending;
             }
             ready!(self.sender.poll_reserve(cx)).map_err(|_| FeedError::Dropped)?;
@@ -104,8 +96,7 @@ impl Feeder {
         let max_bytes = core.limits().get_message();
         let Some(snapshot) = core.snapshot().filter(|_| self.next <= core.purged().index) else {
             let batch = ready!(store.poll_read(cx, self.next, max_bytes))?;
-            let batch =
-                core.checked_entries(self.next, &batch, core.commit().max(self.replay_end))?;
+            let batch = core.checked_entries(self.next, &batch, core.commit())?;
             return Poll::Ready(Ok(FeedItem::Batch(batch)));
         };
         if !core.has_installed_snapshot() {

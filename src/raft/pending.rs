@@ -110,7 +110,8 @@ impl<I: Id> PendingRequests<I> {
         now: Instant,
         (request, permit): Admitted<I>,
     ) {
-        if core.election().is_taking_over() {
+        // A successor that is stopped stays one, and must still store its last snapshot.
+        if core.election().is_taking_over() && !matches!(request, ClientRequest::Compact { .. }) {
             self.blocked = Some((request, permit));
             return;
         }

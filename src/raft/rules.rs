@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use super::client::Client;
 use super::feed::Feeder;
+use super::history::{Digest, History, Standing};
 use super::replication::{MachineView, Replication, Survey};
 use super::session::Sessions;
 #[cfg(feature = "serde")]
@@ -24,7 +25,8 @@ pub(super) struct SharedRules {
     term: AtomicU64,
     cluster_id: AtomicU32,
     skips_digests: AtomicBool,
-    digest: watch::Sender<Option<(u64, u64)>>,
+    is_doubted: AtomicBool,
+    digest: watch::Sender<Option<Digest>>,
     /// The states that were too deeply nested for a digest. The channel only serves as a cell.
     #[cfg(feature = "serde")]
     too_deep: watch::Sender<FaultLog>,
@@ -75,13 +77,19 @@ impl<I: Id> Client<I> {
                     );
                 }
             }
-            digest => self.report_digest(index, digest),
+            hash => self.report_digest(Digest::exact(index, hash)),
         }
     }
 
     #[cfg(feature = "serde")]
-    pub(crate) fn report_digest(&self, index: u64, digest: u64) {
-        self.rules.digest.send_replace(Some((index, digest)));
+    pub(crate) fn report_digest(&self, digest: Digest) {
+        self.rules.digest.send_replace(Some(digest));
+    }
+
+    /// Whether the comparisons doubt this node's state.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn is_doubted(&self) -> bool {
+        self.rules.is_doubted.load(SeqCst)
     }
 
     /// Sets whether this node's state is [compared](crate::guide::replicated_cluster#replicas-that-differ) with that of the
@@ -99,6 +107,7 @@ pub(super) struct Surveyor<I> {
     newest: u32,
     /// The entry for which the state machine was asked for a digest, or 0 while the leader wants none.
     requested: u64,
+    pub(super) history: History,
 }
 
 impl<I: Id> Surveyor<I> {
@@ -111,30 +120,51 @@ impl<I: Id> Surveyor<I> {
             shared,
             newest,
             requested: 0,
+            history: History::default(),
         }
     }
 
     /// Returns whether the requests of clients must wait.
+    ///
+    /// A node allows no rules until it `is_checked`: if its replay is then refused, new rules would rule out the rollback.
     pub(super) fn update(
         &mut self,
         now: Instant,
         log: &mut Replication<I>,
         applied: u64,
+        is_checked: bool,
         feeder: Option<&mut Feeder>,
     ) -> bool {
         self.shared.term.store(log.state().term(), SeqCst);
         let cluster_id = log.state().hard_state().membership().cluster_id;
         self.shared.cluster_id.store(cluster_id, SeqCst);
+        let digest = self.shared.digest.borrow();
         let machine = MachineView {
             applied,
             newest: self.newest,
-            allowed: self.shared.allowed.load(SeqCst),
+            allowed: if is_checked {
+                self.shared.allowed.load(SeqCst)
+            } else {
+                0
+            },
             in_force: self.shared.in_force.load(SeqCst),
             compares: !self.shared.skips_digests.load(SeqCst),
-            digest: *self.shared.digest.borrow(),
+            digest: digest.as_ref(),
         };
         let must_wait = self.survey.update(now, log, &machine);
         let index = self.survey.compared();
+        if let Some(digest) = machine.digest.filter(|it| it.index == index) {
+            let awaits_rules = machine.newest > machine.in_force;
+            (self.history).judge(digest, self.survey.verdict(), awaits_rules);
+        }
+        // No comparison would ever clear a node that is left alone.
+        if !machine.compares || log.state().voters().len() <= 1 {
+            self.history.standing = Standing::Trusted;
+        }
+        let is_doubted = self.history.standing != Standing::Trusted;
+        if self.shared.is_doubted.load(SeqCst) != is_doubted {
+            self.shared.is_doubted.store(is_doubted, SeqCst);
+        }
         if let Some(feeder) = feeder
             && machine.compares
             && std::mem::replace(&mut self.requested, index) != index

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 use super::entry::Batch;
+use super::history::History;
 use super::sizes::StoredSizes;
 use crate::types::error::debug_as_display;
 use crate::types::id::NodeId;
@@ -120,7 +121,7 @@ pub trait LogStore<I = NodeId> {
     /// Replaces the stored commit index, which [`Recovered::commit`] returns after a restart. The default implementation does nothing.
     ///
     /// Only a node with a typed state calls this, a few times per second and when it stops. The call must not block, and no flush
-    /// follows it. The store may lose the value or return an earlier one, which only makes stale reads older until there is a leader.
+    /// follows it. The store may lose the value or return an earlier one, which makes stale reads older, and leaves more of a replay unchecked.
     #[doc(hidden)]
     fn save_commit(&mut self, commit: SavedCommit) {
         let _ = commit;
@@ -139,6 +140,8 @@ pub struct SavedCommit {
     pub cluster_id: u32,
     /// The [id of this node's disk](HardState::disk).
     pub disk: u32,
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub(super) history: History,
 }
 
 /// An error from a [`LogStore`]. The cause names the file and the problem.
@@ -146,6 +149,9 @@ pub struct SavedCommit {
 pub enum LogStoreError {
     /// The disk is currently full. The writes are kept, and the next flush retries them.
     Full(Box<dyn Error + Send + Sync>),
+    /// A file of the running store was deleted, moved or replaced. The writes are kept, and the next flush retries them. Keep the node
+    /// running, because its memory may hold the last copy of the state.
+    Deleted(Box<dyn Error + Send + Sync>),
     /// Stored data is missing or corrupt. The node stops.
     Damaged(Box<dyn Error + Send + Sync>),
     /// The store has failed, although the stored data may be intact. The node stops.
@@ -155,10 +161,19 @@ pub enum LogStoreError {
     NotApplied(Box<dyn Error + Send + Sync>),
 }
 
+impl LogStoreError {
+    /// Returns `true` if the node continues after this error.
+    #[must_use]
+    pub fn is_recoverable(&self) -> bool {
+        matches!(self, Self::Full(_) | Self::Deleted(_))
+    }
+}
+
 impl fmt::Display for LogStoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Full(cause) => write!(f, "the log store is full: {cause}"),
+            Self::Deleted(cause) => write!(f, "the files of the running log were deleted: {cause}"),
             Self::Damaged(cause) => write!(f, "the log store is damaged: {cause}"),
             Self::Broken(cause) => write!(f, "the log store failed: {cause}"),
             Self::NotApplied(cause) => write!(f, "the state machine has stopped: {cause}"),

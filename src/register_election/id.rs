@@ -12,6 +12,7 @@ pub struct ReplicaId {
     /// The name of the host or pod, a dot, and the fingerprint of the process's key or a random number.
     pub id: NodeId,
     /// The address, as `HOST:PORT`.
+    #[serde(with = "crate::types::shared")]
     pub address: Arc<str>,
 }
 

@@ -15,13 +15,15 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// ready while it has not applied what was committed 4 s ago, because its disk is full, its link is slow or its `apply` lags. To find
     /// that out, it asks the leader once a second, so it can notice up to a second late.
     ///
+    /// A node whose [state differs](crate::guide::replicated_cluster#replicas-that-differ) from that of a majority is not ready either.
+    ///
     /// Do not use it for a liveness probe, because a restart does not bring a majority back. In Kubernetes, set
     /// `publishNotReadyAddresses` on the Service through which the nodes find each other.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.is_caught_up() && {
             let activity = self.shared.activity.borrow();
-            activity.is_voter && !activity.is_stalled(now())
+            activity.is_voter && !activity.is_outvoted && !activity.is_stalled(now())
         }
     }
 
@@ -35,10 +37,18 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         *self.shared.caught_up.borrow() && !is_removed && !self.shared.writes.is_closed()
     }
 
-    /// Refuses a request on a removed node, where it would wait for its whole timeout.
+    /// Refuses a request on a node whose state is wrong, and on a removed node, where it would wait for its whole timeout.
     pub(super) fn check_member(&self) -> Result<(), RequestError> {
         if self.shared.activity.borrow().has_left {
             return Err(RequestError::Stopped);
+        }
+        self.check_agreement()
+    }
+
+    pub(super) fn check_agreement(&self) -> Result<(), RequestError> {
+        if self.shared.activity.borrow().is_outvoted {
+            let cause = "this node's state differs from that of a majority: use another node";
+            return Err(RequestError::Unavailable(cause.to_owned()));
         }
         Ok(())
     }

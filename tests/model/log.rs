@@ -12,6 +12,8 @@
 //! - Among more than three voters, such a voter stands in only if another voter needs its log, or the voters must change.
 //! - Such a voter does not forget that its log is needed before it retries a lost ballot.
 //! - A stand-in removes no voter while a learner is pending.
+//! - Where founding needs a permission, an empty log is elected only with one, and only by all voters.
+//! - A list that keeps fewer than half of the voters changes nothing.
 //! - Reads see everything that was committed before them.
 //!
 //! Each run must also see the events that it is for.
@@ -336,6 +338,30 @@ fn logs_agree_from_the_first_election_on() {
         proposals: 1,
         ..cold
     }));
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn an_empty_log_is_elected_only_with_a_permission_and_by_all_voters() {
+    check(Bounds {
+        name: "log-permission",
+        permitted: Some(vec![1, 2]),
+        sights: vec![Sight::TwoTerms, Sight::OlderCommit],
+        ..cold()
+    });
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn a_truncated_list_evicts_nobody() {
+    check(Bounds {
+        truncates_lists: true,
+        proposals: 0,
+        crashes: 1,
+        beats: 1,
+        sights: vec![Sight::ListIgnored],
+        ..Bounds::three("log-truncated-list")
+    });
 }
 
 #[test]

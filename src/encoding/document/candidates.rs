@@ -72,10 +72,11 @@ pub(super) fn mark(value: &[u8], is_unordered: bool) -> u64 {
     summary(value).unwrap_or_default()
 }
 
-/// The declared fields of a document, sorted by place, kind and id. Where kinds are ignored, they are 0.
-pub(super) fn cells(draft: &Draft) -> Result<Vec<Cell<'_>>, String> {
+/// The declared fields of a document, sorted by place, kind and id. Where kinds are ignored, they are 0. With `ignores_order`, values
+/// are the same even if their elements are in different orders.
+pub(super) fn cells(draft: &Draft, ignores_order: bool) -> Result<Vec<Cell<'_>>, String> {
     let (mut cells, notes) = (Table::default(), &draft.notes);
-    // The fingerprint must ignore kinds and compare plain bytes here, as in every release.
+    // The fingerprint must ignore kinds and notes of order, as in every release.
     let is_strict = draft.mode == Mode::Strict;
     let mut has_kinds = is_strict;
     for_each_field(&draft.body, &notes.names, |field| {
@@ -85,7 +86,7 @@ pub(super) fn cells(draft: &Draft) -> Result<Vec<Cell<'_>>, String> {
         has_kinds &= cells.rows.len() < MAX_CELLS;
         let kind = if has_kinds { notes.kind(field) } else { 0 };
         let value = Some(field.value).filter(|value| value.len() <= MAX_LEN);
-        let is_unordered = is_strict && notes.has(field, IS_UNORDERED);
+        let is_unordered = ignores_order || is_strict && notes.has(field, IS_UNORDERED);
         let key = (field.hash, field.parent, field.siblings, kind);
         let cell = cells.get_or_add(key, || Cell {
             name: field.name,

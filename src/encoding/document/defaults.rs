@@ -23,7 +23,7 @@ impl Draft {
     pub(super) fn default_ids<T: Serialize + DeserializeOwned + 'static>(
         &self,
     ) -> Result<Vec<u64>, String> {
-        let cells = candidates::cells(self)?;
+        let cells = candidates::cells(self, false)?;
         let mut groups = candidates::groups(&cells);
         groups.retain(Group::can_hide);
         let mut defaults = BTreeMap::new();

@@ -26,7 +26,11 @@ pub(super) fn read<T: Stored>(written: &impl Stored) -> Result<T, String> {
 }
 
 pub(super) fn fingerprint<T: Stored>(value: &T) -> u64 {
-    Specimen::new(value).unwrap().fingerprint::<T>().unwrap()
+    Specimen::new(value)
+        .unwrap()
+        .hashes::<T>()
+        .unwrap()
+        .fingerprint
 }
 
 fn yes() -> bool {
@@ -373,7 +377,7 @@ fn a_reordered_list_is_found_by_its_path_unless_it_is_a_known_set() {
 fn the_fingerprint_of_a_state_without_defaults_needs_no_copy() {
     let specimen = Specimen::new(&"x".repeat(100_000)).unwrap();
     let used = allocation_counter::measure(|| {
-        specimen.fingerprint::<String>().unwrap();
+        specimen.hashes::<String>().unwrap();
     });
     assert!(used.bytes_max < 50_000, "{used:?}");
 }

@@ -9,6 +9,7 @@ use std::task::Context;
 use std::time::Instant;
 
 use super::Raft;
+use super::last_save::LastSave;
 use super::oversight::Oversight;
 use super::replay::Replay;
 use crate::raft::client::ClientRequest;
@@ -28,6 +29,7 @@ pub(super) struct Relaying<I> {
     pub(super) relay: Relay<I>,
     pub(super) oversight: Oversight<I>,
     pub(super) replay: Option<Replay>,
+    pub(super) last_save: Option<LastSave>,
     /// The last entry that the state machine applied before it failed.
     pub(super) before_failure: Option<SavedCommit>,
     /// The node was told to stop, and the election does not know it yet.
@@ -62,6 +64,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             relay,
             oversight: Oversight::new(),
             replay: None,
+            last_save: None,
             before_failure: None,
             is_stop_deferred: false,
             is_holding: false,
@@ -71,7 +74,6 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     }
 
     /// The index up to which the relay's state machine has applied the log.
-    #[cfg(feature = "metrics")]
     pub(crate) fn relay_applied(&self) -> u64 {
         self.relaying.as_ref().map_or(0, |it| it.relay.applied())
     }
@@ -149,6 +151,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let Some(relaying) = &mut self.relaying else {
             return false;
         };
+        if let Some(last_save) = relaying.last_save.as_mut().filter(|_| !self.sink.is_open()) {
+            last_save.is_skipped = true;
+        }
         if std::mem::take(&mut relaying.is_stop_deferred) {
             // This is the second stop, which waits for nothing. The election must see both.
             let _ = self.core.command(now, Command::Stop);

@@ -8,7 +8,6 @@ use std::time::Instant;
 #[cfg(feature = "codec")]
 use tokio::sync::oneshot;
 
-use super::replay::Replay;
 use super::{Raft, relaying};
 use crate::diagnostics::store_watch::Awaited;
 use crate::raft::error::ClientError;
@@ -37,7 +36,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     /// Tells the election if this node has become able or unable to do a leader's work.
     fn update_fitness(&mut self, now: Instant, are_jobs_fit: bool) {
-        let can_apply = !self.watchdog.hangs() && self.pending.foreign_state.is_none();
+        let can_apply =
+            !self.watchdog.hangs() && self.pending.foreign_state.is_none() && !self.is_outvoted();
         if let Some(command) = self.fitness.update(can_apply && are_jobs_fit) {
             // Only a stopped node returns an error, and it does not lead.
             let _ = self.core.command(now, command);
@@ -75,16 +75,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     }
 
     fn accept_requests(&mut self, now: Instant, cx: &mut Context<'_>) {
+        let is_checked = self.is_replay_checked();
         let must_wait = self.surveyor.as_mut().is_some_and(|surveyor| {
-            let replay = self.relaying.as_ref().and_then(|it| it.replay.as_ref());
-            let may_compare = !replay.is_some_and(Replay::is_unconfirmed);
-            surveyor.update(
-                now,
-                &mut self.core,
-                self.applied.get(),
-                self.feeder.as_mut().filter(|_| may_compare),
-            )
+            let (applied, feeder) = (self.applied.get(), self.feeder.as_mut());
+            surveyor.update(now, &mut self.core, applied, is_checked, feeder)
         });
+        self.follow_verdict();
         self.relay_writes(now, must_wait, cx);
         if must_wait {
             return;
@@ -218,13 +214,13 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.accept_requests(now, cx);
         let had_room = self.pending.has_room();
         let result = self.drive_store(now, cx);
-        self.poll_replay(cx);
+        self.report_replay();
         let result = result.and_then(|()| self.feed(cx));
         self.core.announce_commit();
         self.applied.poll_wakes(cx);
         self.pending.answer(&mut self.core, &self.applied);
         self.relay_reads(now, cx);
-        let ready_term = match self.is_refusing() {
+        let ready_term = match self.is_refusing() || self.is_outvoted() {
             true => 0,
             false => self.pending.ready_term.unwrap_or(u64::MAX),
         };
@@ -236,7 +232,11 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.port.update(self.core.state());
         self.watch_drain();
         if let Err(error) = result {
-            let is_fatal = !matches!(error, LogStoreError::Full(_));
+            if self.only_saves() {
+                self.has_ended = true;
+                return self.warn_unsaved(&error);
+            }
+            let is_fatal = !error.is_recoverable();
             // A full disk fails again and again, so only some failures are logged. The log file may be on the same disk.
             let failures = self.flusher.failures.record_repeat(now);
             if failures.is_some() || is_fatal {

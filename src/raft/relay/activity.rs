@@ -45,8 +45,10 @@ pub(crate) struct Activity {
     pub(crate) is_removed: bool,
     /// The node was a member at some time since its start.
     was_member: bool,
-    /// The node is removed, and not about to join, so its requests cannot succeed.
+    /// The node is removed and not about to join, or has found another cluster, so its requests cannot succeed.
     pub(crate) has_left: bool,
+    /// A majority has another state, so this one must answer no request.
+    pub(crate) is_outvoted: bool,
     /// The node votes from its present disk, and that fact would survive the loss of any other node.
     pub(crate) is_voter: bool,
     /// The node is listed as a voter, but with another disk, so the leader ignores its requests.

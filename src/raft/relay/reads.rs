@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::activity::Lag;
-use super::{Attempt, MAX_QUEUED, Outbox, ReadRequest, remote_leader};
+use super::{Attempt, FORKED, MAX_QUEUED, Outbox, ReadRequest, remote_leader};
 use crate::raft::message::{Forward, RaftMessage, ReadIndexResponse};
 use crate::raft::replication::{ReadIndex, Replication};
 use crate::runtime::request_queue::Receiver;
@@ -112,10 +112,8 @@ impl<I: Id> Reads<I> {
             round.advance(now, log);
 
             if matches!(round.stage, Stage::Confirmed(index) if index < round.min_index) {
-                return Err(
-                    "this node has applied entries that its cluster has never committed, so it was restored from a backup that the \
-                     other nodes lack: restore all nodes from the same backup, or move this node's log aside",
-                );
+                // With the new membership on its disk, this node can never elect a leader together with other old members.
+                return if log.is_saved() { Err(FORKED) } else { Ok(()) };
             }
         }
         if let Some(newest) = self.rounds.last_mut() {

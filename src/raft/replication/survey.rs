@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::{LogRole, Replication};
+use crate::raft::history::{Digest, Verdict};
 use crate::raft::message::{AppendEntries, LogHeader, RaftMessage, Report};
 use crate::raft::session::rules_proposal;
 use crate::types::id::Id;
@@ -27,18 +28,17 @@ const UPDATE_TIME: Duration = Duration::from_secs(600);
 
 /// The state machine of this node, as a survey sees it.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::raft) struct MachineView {
+pub(in crate::raft) struct MachineView<'a> {
     pub(in crate::raft) applied: u64,
     pub(in crate::raft) newest: u32,
     /// Can be above `newest`, by the operator's mistake.
     pub(in crate::raft) allowed: u32,
     pub(in crate::raft) in_force: u32,
     pub(in crate::raft) compares: bool,
-    /// An index, and the digest of the state after that entry.
-    pub(in crate::raft) digest: Option<(u64, u64)>,
+    pub(in crate::raft) digest: Option<&'a Digest>,
 }
 
-impl MachineView {
+impl MachineView<'_> {
     fn rules(&self) -> u32 {
         self.allowed.min(self.newest)
     }
@@ -51,6 +51,8 @@ pub(in crate::raft) struct Survey<I> {
     question: Option<(I, LogHeader)>,
     /// The entry after which the states are compared, or 0.
     compared: u64,
+    /// What the leader has last said about this node in that comparison.
+    verdict: Verdict,
     /// At most one message per member.
     outbox: Vec<(I, RaftMessage<I>)>,
 }
@@ -76,6 +78,7 @@ impl<I: Id> Survey<I> {
             leading: None,
             question: None,
             compared: 0,
+            verdict: Verdict::default(),
             outbox: Vec::new(),
         }
     }
@@ -104,7 +107,7 @@ impl<I: Id> Survey<I> {
                         ..log.header()
                     },
                 ));
-                self.compared = index;
+                (self.compared, self.verdict) = (index, Verdict(question.commit));
                 true
             }
             RaftMessage::Report(report) => {
@@ -129,13 +132,18 @@ impl<I: Id> Survey<I> {
         &mut self,
         now: Instant,
         log: &mut Replication<I>,
-        machine: &MachineView,
+        machine: &MachineView<'_>,
     ) -> bool {
         if machine.in_force > 0 {
             log.start_from_snapshot();
         }
         if let Some((leader, header)) = self.question.take() {
-            let (rules, digest) = (machine.rules(), machine.digest);
+            // If an equal state can have the hash that the leader has named, that hash tells the leader that only defaults differ.
+            let hash = |it: &Digest| self.verdict.shared_with(it).unwrap_or(it.fingerprint);
+            let (rules, digest) = (
+                machine.rules(),
+                machine.digest.map(|it| (it.index, hash(it))),
+            );
             self.outbox = vec![(
                 leader,
                 RaftMessage::Report(Report {
@@ -162,7 +170,14 @@ impl<I: Id> Survey<I> {
             if leading.round > 1 && machine.applied >= first {
                 leading.remind(now, log, machine);
             }
+            let newest = leading
+                .allowed
+                .values()
+                .copied()
+                .fold(machine.newest, u32::max);
+            leading.comparison.is_mixed |= newest > machine.in_force;
             self.compared = leading.comparison.end_round(now, log, machine);
+            self.verdict = leading.comparison.verdict_for(log.election.node_id());
             self.outbox = leading.begin_round(now, log, self.compared);
         }
         leading.switch(log, machine);
@@ -177,6 +192,10 @@ impl<I: Id> Survey<I> {
     /// The entry after which the leader wants a digest of the state, or 0.
     pub(in crate::raft) fn compared(&self) -> u64 {
         self.compared
+    }
+
+    pub(in crate::raft) fn verdict(&self) -> Verdict {
+        self.verdict
     }
 
     pub(in crate::raft) fn differing(&self) -> impl Iterator<Item = (&I, u64)> {
@@ -212,17 +231,21 @@ impl<I: Id> Leading<I> {
             round: self.round,
             ..log.header()
         };
-        let question = AppendEntries::new(header, LogPosition::new(self.term, compared), 0, None);
+        let previous = LogPosition::new(self.term, compared);
         let others: BTreeSet<_> = log
             .members()
             .filter(|id| *id != log.election.node_id())
             .collect();
-        let ask = |id: &I| (id.clone(), RaftMessage::AppendEntries(question.clone()));
+        let ask = |id: &I| {
+            let question =
+                AppendEntries::new(header, previous, self.comparison.verdict_for(id).0, None);
+            (id.clone(), RaftMessage::AppendEntries(question))
+        };
         others.into_iter().map(ask).collect()
     }
 
     /// A member that is down allows nothing: it may come back with any release.
-    fn allowed_by(&self, id: &I, log: &Replication<I>, machine: &MachineView) -> u32 {
+    fn allowed_by(&self, id: &I, log: &Replication<I>, machine: &MachineView<'_>) -> u32 {
         if id == log.election.node_id() {
             return machine.rules();
         }
@@ -230,7 +253,7 @@ impl<I: Id> Leading<I> {
     }
 
     /// Proposes the newest rules that all members allow. A second entry with the same rules does no harm.
-    fn switch(&mut self, log: &mut Replication<I>, machine: &MachineView) {
+    fn switch(&mut self, log: &mut Replication<I>, machine: &MachineView<'_>) {
         let present = machine.in_force.max(self.proposed);
         if machine.rules() <= present {
             return;
@@ -245,7 +268,7 @@ impl<I: Id> Leading<I> {
         }
     }
 
-    fn remind(&mut self, now: Instant, log: &Replication<I>, machine: &MachineView) {
+    fn remind(&mut self, now: Instant, log: &Replication<I>, machine: &MachineView<'_>) {
         let rules = self
             .allowed
             .values()

@@ -36,14 +36,12 @@ use closer::Closer;
 use commit_file::CommitWriter;
 use database::{LogDatabase, LogWriter, Opened};
 pub use error::DiskLogError;
-use file_watch::FileWatch;
 use full_disk::BlockedWrite;
 use snapshots::InstalledSnapshot;
 
 use super::{LogStore, LogStoreError, Recovered, SavedCommit, Snapshot, SnapshotPart, Write};
 use crate::raft::entry::Batch;
 use crate::runtime::blocking::{self, Answer, Worker};
-use crate::runtime::clock::now;
 use crate::store::file_lock::InUse;
 use crate::types::id::{Id, NodeId};
 use crate::types::message::LogPosition;
@@ -81,7 +79,7 @@ use crate::types::state::HardState;
 ///   moves them into the database. `snapshot-<term>-<index>-<checksum>` is the installed snapshot, and `snapshot.part`
 ///   an incomplete one. `flushed` counts the durable flushes, `reserve` sets space aside for recovering from a full
 ///   disk, and `lock` is locked while the store is in use. A node with a typed state also keeps its
-///   commit index in `commit`, which is ignored if it is missing or damaged.
+///   commit index and a digest in `commit`, which is ignored if it is missing or damaged.
 /// - **Corruption.** Opening the store verifies every page and every entry. It fails if a file is truncated, modified
 ///   or missing, or if the directory belongs to another node or cluster. Snapshots are verified when they are read.
 /// - **Upgrades.** A log written by an earlier release is converted to the current format, in one transaction, when it
@@ -90,7 +88,7 @@ use crate::types::state::HardState;
 ///   store waits up to 10 s for the disk.
 /// - **Full disk.** A flush fails with [`LogStoreError::Full`] but keeps its writes. The next flush retries them, using
 ///   the space of a discarded snapshot or of the reserve. Reads may have to wait in the meantime.
-/// - **Open files.** If the process runs out of file descriptors, flushes and reads log a warning and wait for one.
+/// - **Open files.** If the process runs out of file descriptors, flushes log a warning and wait for one.
 /// - **Disk usage.** The space of purged entries is reused for new ones, but the file `log` may not shrink.
 /// - **Cancel safety.** A flush continues in the background if its future is dropped. The next flush waits for it.
 ///
@@ -176,8 +174,7 @@ impl<I> DiskLog<I> {
     fn new(opened: Opened<I>) -> Result<Self, DiskLogError> {
         let folder = &opened.database.folder;
         let not_started = |error| DiskLogError::io(&folder.path, "starting a thread", error);
-        let mut watch = FileWatch::new(folder, opened.writer.installed.is_some());
-        let check = move || watch.check(now());
+        let check = opened.writer.files.idle_check();
         let flusher = Worker::with_check("log-flush", file_watch::PERIOD, check);
         Ok(Self {
             _in_use: folder.lock.in_use(),
@@ -238,7 +235,7 @@ impl<I: Id + Serialize> DiskLog<I> {
         })
     }
 
-    /// Waits until the running flush has ended, or reports that the disk is full.
+    /// Waits until the running flush has ended, or reports that it must wait.
     #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn poll_running_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), DiskLogError>> {
         let Some(flush) = &mut self.flush else {
@@ -250,19 +247,20 @@ impl<I: Id + Serialize> DiskLog<I> {
         }
         if let Poll::Ready(Some(blocked)) = self.blocked_writes.poll_recv(cx) {
             self.retry = Some(blocked.retry);
-            let path = self.path().to_owned();
-            let source = blocked.error;
-            return Poll::Ready(Err(DiskLogError::Full { path, source }));
+            return Poll::Ready(Err(blocked.error));
         }
         let answer = ready!(Pin::new(&mut flush.answer).poll(cx));
         let written = flush.written;
         self.flush = None;
         let mut writer = result_of(answer, &self.database)?;
+        let replaced = std::mem::replace(&mut self.installed, writer.installed.clone());
         if let Some(unused) = writer.unused.take() {
             // Removing a file of gigabytes takes longer than a flush. If it fails, the next start removes the file.
-            let _ = blocking::run("log-remove", || fs::remove_file(unused));
+            let _ = blocking::run("log-remove", || {
+                drop(replaced);
+                fs::remove_file(unused)
+            });
         }
-        self.installed.clone_from(&writer.installed);
         let journaled = &writer.journal.batches;
         if journaled.is_empty() {
             self.journaled.clear();

@@ -185,7 +185,7 @@ fn checked(config: &ReplicaConfig) -> Result<ReplicaConfig, ReplicaError> {
     }
     config.refuse_secret()?;
     config.permission()?;
-    config.warn_if_recovering();
+    config.warn_of_state_settings();
     config.warn_if_unexpanded();
     config.drain_timeout = config.limited_drain_timeout();
     Ok(config)

@@ -6,6 +6,7 @@ use super::Task;
 use crate::diagnostics::notices::LineBudget;
 use crate::encoding::document::Specimen;
 use crate::raft::Client;
+use crate::raft::history::Digest;
 use crate::replicated::StateMachine;
 use crate::replicated::capture::{Capture, Finished};
 use crate::runtime::clock::now;
@@ -15,10 +16,23 @@ use crate::types::id::Id;
 /// so a series of failovers must not add more of them.
 const MAX_RUNNING: usize = 2;
 
+/// Begins the digest of the state after the entry at `index`.
+pub(super) fn capture<T: StateMachine>(index: u64, state: &T) -> Capture<Digest> {
+    Capture::new(state, Specimen::new, Specimen::len, move |specimen| {
+        let hashes = specimen.hashes::<T>()?;
+        Ok(Digest {
+            index,
+            fingerprint: hashes.fingerprint,
+            complete: hashes.complete,
+            variants: hashes.variants,
+        })
+    })
+}
+
 pub(super) struct Digests<I> {
     client: Client<I>,
     /// Each with the index of its entry.
-    running: Vec<(u64, Task<Finished<u64>>)>,
+    running: Vec<(u64, Task<Finished<Digest>>)>,
     /// The index of the digest that began last. A node keeps only one digest, so an older one that ends later must not replace it.
     newest: u64,
     lines: LineBudget,
@@ -40,10 +54,8 @@ impl<I: Id> Digests<I> {
             return;
         }
         if self.running.len() < MAX_RUNNING {
-            let capture = Capture::new(state, Specimen::new, Specimen::len, |it| {
-                it.fingerprint::<T>()
-            });
-            self.running.push((index, Box::pin(capture.finish())));
+            self.running
+                .push((index, Box::pin(capture(index, state).finish())));
             self.newest = index;
         } else if self.lines.take(now()).is_ok() {
             tracing::warn!(
@@ -66,7 +78,7 @@ impl<I: Id> Digests<I> {
             }
             if *index == self.newest {
                 // Replicas that all fail to encode their states agree on 0.
-                (self.client).report_digest(*index, result.unwrap_or_default());
+                (self.client).report_digest(result.unwrap_or(Digest::exact(*index, 0)));
             }
             false
         });

@@ -1,5 +1,6 @@
 //! Decides when a snapshot is due, stores it while commands continue, and reports a state that cannot be stored.
 
+use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use crate::raft::{Client, Entry};
 use crate::replicated::StateMachine;
 use crate::replicated::capture::Finished;
 use crate::replicated::stored::{Stored, unstorable};
-use crate::runtime::clock::{now, seed};
+use crate::runtime::clock::{Alarm, now, seed};
 use crate::types::id::Id;
 
 /// The least size of the entries between two snapshots.
@@ -29,6 +30,16 @@ const OVERHEAD: usize = 64;
 const PAUSES: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_secs(10);
 
+/// By how much the log may grow while a snapshot is held back, because comparisons doubt the state. A snapshot would keep a rollback
+/// from rebuilding the right state, but the doubt may never end.
+const MAX_HELD: usize = 64 << 20;
+
+/// A single node has no majority that could confirm a digest, so only a snapshot protects its commands against a changed `apply`.
+/// Between two such snapshots it pauses for at least this time, for [`PAUSES`] times as long as the last one took, and for this
+/// time per byte of it.
+const ALONE_PAUSE: Duration = Duration::from_secs(5);
+const ALONE_PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
+
 /// After how many bytes of entries the snapshot that follows one of `len` bytes is due: 3 to 5 times `len`, within the limits above.
 ///
 /// All nodes apply the same entries, so without randomness they would all pause at once. The range stays wide at the upper limit too.
@@ -41,15 +52,19 @@ fn interval(len: usize, random: u64) -> usize {
 
 pub(super) struct Snapshots<I> {
     client: Client<I>,
-    /// Knows the name of the service.
-    #[cfg_attr(not(feature = "metrics"), expect(dead_code))]
+    /// Knows the voters, and the name of the service.
     leadership: Leadership<I>,
     /// The size of the entries after the last snapshot.
     new_bytes: usize,
     /// The size of those entries at which the next snapshot is due.
     due_bytes: usize,
-    /// The snapshot that is being taken, and when it began.
-    running: Option<(Task<Finished<()>>, Instant)>,
+    /// The last entry of the newest stored snapshot.
+    stored_index: u64,
+    /// When a single node may take its next snapshot.
+    alone_at: Instant,
+    alarm: Alarm,
+    /// The snapshot that is being taken, and when it began. It gives its last entry, or 0 if the log has not taken it.
+    running: Option<(Task<Finished<u64>>, Instant)>,
     /// How many attempts in a row have failed.
     failures: u32,
     retry_at: Option<Instant>,
@@ -65,6 +80,9 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
             new_bytes: 0,
             // The first snapshot is taken at once. Otherwise a later release with another `Default` would replay the log onto another state.
             due_bytes: 0,
+            stored_index: 0,
+            alone_at: now() + ALONE_PAUSE,
+            alarm: Alarm::default(),
             running: None,
             failures: 0,
             retry_at: None,
@@ -77,17 +95,68 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
         self.new_bytes += entry.data.len() + OVERHEAD;
     }
 
-    /// A snapshot of `len` bytes has replaced the state.
-    pub(super) fn on_restored(&mut self, len: usize) {
+    /// A snapshot of `len` bytes that ends at `index` has replaced the state.
+    pub(super) fn on_restored(&mut self, index: u64, len: usize) {
+        self.stored_index = index;
         (self.new_bytes, self.due_bytes) = (0, interval(len, seed()));
         self.on_success();
     }
 
     /// Returns whether to [`begin`](Self::begin) a snapshot now. It uses up the request of a node whose disk is nearly full.
     pub(super) fn take_due(&mut self) -> bool {
-        let has_grown = self.new_bytes >= self.due_bytes;
+        let held = if self.client.is_doubted() {
+            MAX_HELD
+        } else {
+            0
+        };
+        let has_grown = self.new_bytes >= self.due_bytes.saturating_add(held);
         let is_due = has_grown || self.retry_at.is_some_and(|at| at <= now());
         self.running.is_none() && (is_due || self.client.wants_snapshot())
+    }
+
+    /// Returns whether to [`begin`](Self::begin) a snapshot because this node is the only voter.
+    pub(super) fn poll_due_alone(&mut self, last_command: u64, cx: &mut Context<'_>) -> bool {
+        let is_wanted =
+            last_command > self.stored_index && self.running.is_none() && self.failures == 0;
+        while is_wanted
+            && self.alarm.is_available()
+            && self.alarm.poll(self.alone_at, cx).is_ready()
+        {
+            if self.alone_at <= now() {
+                self.alone_at = now() + ALONE_PAUSE;
+                if self.leadership.state().voters().len() == 1 {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Waits until a snapshot has the entry at `index`, and takes one if necessary.
+    pub(super) async fn cover<T: StateMachine>(
+        &mut self,
+        index: u64,
+        stored: &Stored<T>,
+    ) -> Result<(), String> {
+        self.finish().await;
+        if self.stored_index < index {
+            self.begin(stored);
+            self.finish().await;
+        }
+        match self.stored_index < index {
+            true => Err("the snapshot has failed".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    async fn finish(&mut self) {
+        poll_fn(|cx| {
+            self.poll(cx);
+            self.running
+                .as_ref()
+                .map_or(Poll::Ready(()), |_| Poll::Pending)
+        })
+        .await;
     }
 
     pub(super) fn begin<T: StateMachine>(&mut self, stored: &Stored<T>) {
@@ -97,10 +166,10 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
             let Finished { len, result } = capture.finish().await;
             let len = result.as_ref().map_or(len, Bytes::len);
             let result = async {
-                if let Err(error) = client.compact(index, result?).await {
-                    tracing::debug!("no snapshot was stored: {error}");
-                }
-                Ok(())
+                let stored = client.compact(index, result?).await;
+                let stored =
+                    stored.inspect_err(|it| tracing::debug!("no snapshot was stored: {it}"));
+                Ok(stored.map_or(0, |()| index))
             };
             let result = result.await;
             Finished { len, result }
@@ -119,9 +188,17 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
         };
         let began = *began;
         (self.running, self.due_bytes) = (None, interval(len, seed()));
+        let pause = now()
+            .saturating_duration_since(began)
+            .saturating_mul(PAUSES);
+        let writing = ALONE_PAUSE_PER_BYTE.saturating_mul(len.try_into().unwrap_or(u32::MAX));
+        self.alone_at = now() + pause.max(writing).max(ALONE_PAUSE);
         match result {
-            Ok(()) => self.on_success(),
-            Err(reason) => self.on_failure(&reason, began),
+            Ok(index) => {
+                self.stored_index = self.stored_index.max(index);
+                self.on_success();
+            }
+            Err(reason) => self.on_failure(&reason, pause),
         }
     }
 
@@ -135,9 +212,8 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
     }
 
     /// The node continues, because the log still has everything, and a later command or release can fix the state.
-    fn on_failure(&mut self, reason: &str, began: Instant) {
+    fn on_failure(&mut self, reason: &str, pause: Duration) {
         let now = now();
-        let pause = now.saturating_duration_since(began).saturating_mul(PAUSES);
         self.retry_at = now.checked_add(pause.max(MIN_PAUSE));
         self.failures = self.failures.saturating_add(1);
         if self.lines.take(now).is_ok() {

@@ -4,6 +4,7 @@ use std::fs;
 
 use streamraft::LogPosition;
 use streamraft::raft::{LogStore, SavedCommit};
+use support::sample::{assert_sample, sample};
 use support::traces::{listen, listen_everywhere};
 use tracing::Level;
 
@@ -75,4 +76,16 @@ fn the_directory_stays_locked_while_the_commit_index_is_being_written() {
     assert!(lock.try_lock().is_err());
     fs::read(&file).unwrap();
     closing.join().unwrap();
+}
+
+#[test]
+fn the_sample_with_a_checkpoint_is_read_whole_and_written_unchanged() {
+    const SAMPLE: &str = "store/commit_with_history.hex";
+    let [old, new] = [NodeFolder::new(), NodeFolder::new()];
+    drop(Store::open(&old));
+    fs::write(old.join("commit"), sample(SAMPLE)).unwrap();
+    let commit = Store::open(&old).log.recovered().commit.unwrap();
+    assert_eq!(commit.position, LogPosition::new(7, 1_000));
+    Store::open(&new).log.save_commit(commit);
+    assert_sample(SAMPLE, &fs::read(new.join("commit")).unwrap());
 }

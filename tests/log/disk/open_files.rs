@@ -34,7 +34,7 @@ async fn through_shortage<T>(log: &Log, work: impl Future<Output = T>) -> T {
 }
 
 #[tokio::test]
-async fn a_log_waits_to_create_install_and_read_a_snapshot() {
+async fn a_log_waits_to_create_and_install_a_snapshot_and_needs_no_descriptor_to_read_it() {
     if !support::program::in_own_process(LIMIT) {
         return;
     }
@@ -51,8 +51,9 @@ async fn a_log_waits_to_create_install_and_read_a_snapshot() {
     let flush = poll_fn(|cx| store.poll_flush(cx));
     through_shortage(&log, flush).await.unwrap();
 
+    let _files = use_up_files();
     let read = poll_fn(|cx| store.poll_read_snapshot(cx, 0, data.len()));
-    assert_eq!(through_shortage(&log, read).await.unwrap(), data);
+    assert_eq!(read.await.unwrap(), data);
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 mod commit_index;
 mod coverage;
+mod founding;
 mod input;
 mod joiners;
 mod known_bugs;

@@ -116,6 +116,7 @@ async fn a_restore_overwrites_no_log_and_takes_no_damaged_file() {
     }
     let node = Running::start(&alone(&empty));
     assert_eq!(node.bank.read(Bank::total).await, Ok(0));
+    fs::remove_file(&file).unwrap();
     node.bank.backup(&file).await.unwrap();
     node.stop().await;
     fs::remove_dir_all(empty.join("local.node")).unwrap();
@@ -298,7 +299,10 @@ async fn a_node_with_an_empty_disk_does_not_replace_a_backup_by_an_empty_state()
     let (file, bank) = (folder.join("backup"), start::<Bank>(&mut group, 1));
     fs::write(&file, "good").unwrap();
     let error = group.until(bank.backup_stale(&file)).await.unwrap_err();
-    assert!(error.to_string().contains("has loaded no state"), "{error}");
+    assert!(
+        error.to_string().contains("has no complete state"),
+        "{error}"
+    );
     assert_eq!(fs::read_to_string(&file).unwrap(), "good");
 }
 

@@ -120,7 +120,9 @@ async fn the_secrets_of_clients_and_of_peers_do_not_replace_each_other() {
         return;
     }
     let folder = Folder::new();
-    let config = alone(&folder).peers_secret(PEERS_SECRET);
+    let config = ReplicaConfig::new("bank", ["a=127.0.0.1:0"], &*folder)
+        .id("a")
+        .peers_secret(PEERS_SECRET);
     for (secret, problem) in [
         (
             &*format!("{CLIENT_SECRET},{PEERS_SECRET}"),

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use futures::future::join_all;
 use streamraft::replicated::Replicated;
@@ -14,7 +14,7 @@ use tracing::Level;
 use super::nodes::{PATIENCE, Running, alone};
 use super::{Bank, deposit};
 
-const ACCIDENTS: [fn(&Path) -> io::Result<()>; 7] = [
+const ACCIDENTS: [fn(&Path) -> io::Result<()>; 6] = [
     |log| fs::remove_dir_all(log),
     |log| fs::rename(log, log.with_extension("old")),
     |log| fs::remove_file(log.join("log")),
@@ -24,13 +24,13 @@ const ACCIDENTS: [fn(&Path) -> io::Result<()>; 7] = [
         fs::copy(log.join("log"), log.join("copy"))?;
         fs::rename(log.join("copy"), log.join("log"))
     },
-    |log| {
-        let files = fs::read_dir(log)?.flatten();
-        let mut snapshots =
-            files.filter(|it| it.file_name().to_string_lossy().starts_with("snapshot-"));
-        snapshots.try_for_each(|it| fs::remove_file(it.path()))
-    },
 ];
+
+fn snapshots(log: &Path) -> Vec<PathBuf> {
+    let files = fs::read_dir(log).unwrap().flatten();
+    let is_snapshot = |it: &fs::DirEntry| it.file_name().to_string_lossy().starts_with("snapshot-");
+    files.filter(is_snapshot).map(|it| it.path()).collect()
+}
 
 async fn restored(folder: &Path, backup: &Path) -> Running {
     let config = alone(folder);
@@ -41,7 +41,7 @@ async fn restored(folder: &Path, backup: &Path) -> Running {
 }
 
 #[tokio::test]
-async fn even_an_idle_node_warns_of_deleted_files_and_a_backup_saves_its_state() {
+async fn a_node_with_deleted_files_warns_acknowledges_nothing_and_can_be_backed_up() {
     if !support::program::in_own_process(256) {
         return;
     }
@@ -65,15 +65,53 @@ async fn even_an_idle_node_warns_of_deleted_files_and_a_backup_saves_its_state()
         assert_eq!(node.bank.write(deposit(1)).await, Ok(2));
         accident(&old.join("local.node")).unwrap();
         until_async(PATIENCE, async || has_warned_of(&old)).await;
-        assert_eq!(node.bank.write(deposit(1)).await, Ok(3));
-        node.bank.backup(old.join("backup")).await.unwrap();
+        let impatient = node.bank.with_timeout(crate::ms(2_000));
+        impatient.write(deposit(1)).await.unwrap_err();
+        node.bank.backup_stale(old.join("backup")).await.unwrap();
         node.stop().await;
 
         let node = restored(&new, &old.join("backup")).await;
-        assert_eq!(node.bank.read(Bank::total).await, Ok(3));
+        assert_eq!(node.bank.read(Bank::total).await, Ok(2));
         node.stop().await;
     });
     join_all(trials).await;
     assert!(!has_warned_of(&intact));
     control.stop().await;
+}
+
+#[tokio::test]
+async fn a_node_writes_a_deleted_snapshot_again_and_resumes_when_its_directory_is_back() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    let (log, folder) = (listen_everywhere(Level::WARN), Folder::new());
+    let (directory, aside) = (folder.join("local.node"), folder.join("aside"));
+    let node = Running::start(&alone(&folder));
+    node.bank.write(deposit(1)).await.unwrap();
+    node.stop().await;
+    // The stop has stored a snapshot, so the node takes no other one while it is idle.
+    for total in [1, 2] {
+        let node = Running::start(&alone(&folder));
+        assert_eq!(node.bank.read(Bank::total).await, Ok(total));
+        snapshots(&directory)
+            .iter()
+            .try_for_each(fs::remove_file)
+            .unwrap();
+        if total == 1 {
+            until_async(PATIENCE, async || log.count("has written it again") == 1).await;
+        }
+        assert_eq!(node.bank.write(deposit(1)).await, Ok(total + 1));
+        node.task.abort();
+        node.task.await.unwrap_err();
+    }
+
+    let node = Running::start(&alone(&folder));
+    assert_eq!(node.bank.read(Bank::total).await, Ok(3));
+    fs::rename(&directory, &aside).unwrap();
+    let put_back = async {
+        until_async(PATIENCE, async || log.count("the log store has failed") > 0).await;
+        fs::rename(&aside, &directory).unwrap();
+    };
+    assert_eq!(tokio::join!(node.bank.write(deposit(1)), put_back).0, Ok(4));
+    node.stop().await;
 }

@@ -12,6 +12,8 @@ mod crowds;
 mod deleted_files;
 mod fenced;
 mod forwarding;
+mod founding;
+mod history;
 mod nodes;
 mod operate;
 mod past;

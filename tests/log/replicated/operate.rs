@@ -2,6 +2,7 @@
 //! slips, and all procedures with random leaders and kills.
 
 mod habits;
+mod mishaps;
 mod operator;
 mod overlaps;
 mod procedures;
@@ -72,9 +73,11 @@ async fn a_single_node_grows_into_a_cluster_and_shrinks_again() {
     site.start_all("lab").await;
     site.assert_full().await;
 
-    site.list = "a";
-    site.roll("a").await;
-    site.assert_full().await;
+    for list in ["ab", "a"] {
+        site.list = list;
+        site.roll("a").await;
+        site.assert_full().await;
+    }
     site.stop("lb").await;
     site.assert_full().await;
 }

@@ -5,12 +5,9 @@ mod saves;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::pin::pin;
-use std::task::Poll;
 
-use futures::FutureExt;
-use streamraft::raft::LogLimits;
-use streamraft::replicated::ReplicatedHandle;
+use streamraft::raft::{LogLimits, LogStore};
+use streamraft::replicated::{ReplicatedHandle, RequestError};
 use support::folder::Folder;
 use support::traces::listen;
 
@@ -52,11 +49,8 @@ async fn a_survivor_replays_what_was_committed_and_nothing_else() {
     }
 }
 
-/// A cluster that was recovered with a total of 1, and the store of a deaf old member with a total of 2,000. The old member's id comes first.
-async fn recovered(
-    limits: LogLimits,
-    lost_bytes: usize,
-) -> (Group, [u64; 2], ReplicatedHandle<Bank>, Troubled) {
+/// A cluster that was recovered with a total of 1, and the store of a deaf old member with a total of 2,000.
+async fn recovered(limits: LogLimits) -> (Group, u64, ReplicatedHandle<Bank>, Troubled) {
     let (mut group, [old, _, survivor], [first, _, bank]) = three::<Bank>(limits).await;
     // The first write causes a snapshot, which must not hold a lost write.
     group.until(first.write(pad(1))).await.unwrap();
@@ -69,10 +63,7 @@ async fn recovered(
         .loses_snapshots = true;
     for _ in 0..20 {
         group.until(first.write(deposit(100))).await.unwrap();
-        group
-            .until(first.write(pad(lost_bytes / 20)))
-            .await
-            .unwrap();
+        group.until(first.write(pad(0))).await.unwrap();
     }
     group.run(ms(1_000)).await;
     let store = group.nodes.remove(&old).unwrap().store().shared();
@@ -82,39 +73,7 @@ async fn recovered(
     node.force_nodes([survivor]).unwrap();
     node.set_nodes([survivor, old]).unwrap();
     assert_eq!(group.until(bank.write(deposit(1))).await, Ok(1));
-    (group, [old, survivor], bank, store)
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_replay_stores_no_snapshot_of_lost_writes() {
-    let (mut group, [old, _], _bank, store) = recovered(short_log(), 2 << 20).await;
-    let returned = restart::<Bank>(&mut group, old, store);
-    assert_eq!(
-        group.until(returned.read_stale(Bank::total)).await,
-        Ok(2_000)
-    );
-    group.run(ms(1_000)).await;
-    let returned = crash(&mut group, old);
-    group.deaf = None;
-    assert_eq!(group.until(returned.write(deposit(1))).await, Ok(2));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_linearizable_read_never_sees_replayed_writes_that_the_cluster_has_lost() {
-    let (mut group, [old, _], _bank, store) = recovered(short_log(), 0).await;
-    let returned = restart::<Bank>(&mut group, old, store);
-    let mut read = pin!(returned.read(Bank::total));
-    assert!(futures::poll!(&mut read).is_pending());
-    // The node learns the read index, but gets no entries.
-    (group.deaf, group.starved) = (None, Some(old));
-    group.run(ms(600)).await;
-    assert_eq!(
-        group.until(returned.read_stale(Bank::total)).await,
-        Ok(2_000)
-    );
-    assert_eq!(futures::poll!(&mut read), Poll::Pending);
-    group.starved = None;
-    assert_eq!(group.until(read).await, Ok(1));
+    (group, old, bank, store)
 }
 
 #[tokio::test(start_paused = true)]
@@ -131,75 +90,38 @@ async fn a_replay_ends_before_a_command_that_has_stopped_the_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stored_commit_index_does_not_apply_to_the_log_of_a_recovered_cluster() {
+async fn a_node_that_has_the_last_copy_of_committed_writes_ends_and_keeps_them() {
     // The new log is shorter or longer than the old one, or a snapshot has replaced it.
-    let cases = [
-        (false, 0, 0),
-        (true, 0, 0),
-        (true, 60, 0),
-        (true, 10, 200_000),
-        (true, 60, 20_000),
-    ];
+    let cases = [(0, 0), (60, 0), (10, 200_000), (60, 20_000)];
     let cases = [LogLimits::default(), short_log()].map(|limits| cases.map(|it| (limits, it)));
-    for (limits, (reads_first, writes, len)) in cases.concat() {
-        let (mut group, [old, survivor], bank, store) = recovered(limits, 0).await;
+    for (limits, (writes, len)) in cases.concat() {
+        let (mut group, old, bank, mut store) = recovered(limits).await;
+        let last = store.recovered().last;
         for _ in 0..writes {
             group.until(bank.write(pad(len))).await.unwrap();
         }
         let returned = restart::<Bank>(&mut group, old, store);
-        if reads_first {
-            assert_eq!(
-                group.until(returned.read_stale(Bank::total)).await,
-                Ok(2_000)
-            );
-        }
-        let (log, _guard) = listen(tracing::Level::INFO);
         group.deaf = None;
-        assert_eq!(group.until(returned.write(deposit(1))).await, Ok(2));
-        // Without a stale read, the node never applies the lost writes.
-        assert_eq!(
-            log.count("loading the state again"),
-            usize::from(reads_first)
+        let read = group.until(returned.read(Bank::total)).await;
+        assert_eq!(read, Err(RequestError::Stopped));
+        let error = group.failures[0].1.to_string();
+        assert!(
+            error.contains("the only copy of acknowledged writes"),
+            "{error}"
         );
-        assert_eq!(group.until(returned.read_stale(Bank::total)).await, Ok(2));
+        assert_eq!(group.until(bank.write(deposit(1))).await, Ok(2));
 
-        let before = group.nodes[&old].log().commit();
-        for _ in 0..6 {
-            group.until(returned.write(pad(200_000))).await.unwrap();
-        }
-        group.run(ms(100)).await;
-        assert!(group.nodes[&old].log().snapshot().unwrap().position.index > before);
-        assert_eq!(group.until(returned.write(deposit(1))).await, Ok(3));
-
-        // The new index replaces the old one, even if it is lower.
-        group.nodes.remove(&survivor);
-        group.run(ms(1_000)).await;
-        let returned = crash(&mut group, old);
-        assert_eq!(group.until(returned.read_stale(Bank::total)).await, Ok(3));
+        group.nodes.clear();
+        let store = group.stores.remove(&old).unwrap();
+        let alone = restart::<Bank>(&mut group, old, store);
+        group.run(ms(10)).await;
+        let (folder, (log, _guard)) = (Folder::new(), listen(tracing::Level::WARN));
+        alone.backup_stale(folder.join("backup")).await.unwrap();
+        assert_eq!(
+            log.count(&format!("lacks all writes after entry {last},")),
+            1
+        );
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn stale_reads_use_the_replayed_state_until_the_snapshot_that_replaces_it_is_loaded() {
-    let (mut group, [old, _], bank, store) = recovered(short_log(), 0).await;
-    for _ in 0..2 {
-        group.until(bank.write(pad(600_000))).await.unwrap();
-    }
-    store.trouble.borrow_mut().flush_time = ms(20);
-    let returned = restart::<Bank>(&mut group, old, store);
-    assert_eq!(
-        group.until(returned.read_stale(Bank::total)).await,
-        Ok(2_000)
-    );
-    group.deaf = None;
-    let replaced = async {
-        let read = || returned.read_stale(Bank::total).now_or_never();
-        while read() == Some(Ok(2_000)) {
-            tokio::time::sleep(ms(5)).await;
-        }
-        read()
-    };
-    assert_eq!(group.until(replaced).await, Some(Ok(1)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -124,7 +124,9 @@ async fn a_node_that_would_drop_a_field_stops_and_continues_after_its_upgrade() 
     };
     let error = error.to_string();
     assert!(
-        *id == old && error.contains("`fee`") && error.contains("upgrade this node"),
+        *id == old
+            && error.contains("`fee`")
+            && error.contains("start the release that wrote the command"),
         "{error}"
     );
     let upgraded = restart::<NewBank>(&mut group, old, store);

@@ -38,6 +38,10 @@ pub(crate) struct Bounds {
     pub(crate) narrow: bool,
     /// Whether all logs are empty at the start, and nobody has ever led.
     pub(crate) cold: bool,
+    /// The nodes that may found the cluster. `None`: they need no permission.
+    pub(crate) permitted: Option<Vec<u8>>,
+    /// Whether a node restarts with a list of only itself.
+    pub(crate) truncates_lists: bool,
     pub(crate) proposals: u8,
     /// The highest term with a leader.
     pub(crate) max_term: u64,
@@ -50,7 +54,7 @@ pub(crate) struct Bounds {
     /// How often a tick passes in which no node does anything.
     pub(crate) ticks: u8,
     pub(crate) crashes: u8,
-    /// Whether a crash leaves the newest commit index on the disk, which the node can restore at any later time.
+    /// Whether a crash leaves the newest commit index on the disk, which the node restores.
     pub(crate) replays: bool,
     /// The nodes that restart on their other disk, in this order. That disk is empty at first, so a second swap brings the old one back.
     pub(crate) swaps: Vec<u8>,
@@ -78,6 +82,8 @@ impl Bounds {
             slow: Vec::new(),
             narrow: false,
             cold: false,
+            permitted: None,
+            truncates_lists: false,
             proposals: 1,
             max_term: 2,
             campaigns: Vec::new(),
@@ -106,13 +112,15 @@ impl Bounds {
 
     /// The settings for one start of a node. Each start has its own seed.
     pub(crate) fn config(&self, node: u8, starts: u8) -> Config<u8> {
-        let config = if self.voters.contains(&node) {
+        let config = if self.truncates_lists && starts > 0 {
+            Config::with_id(node, [node]).expect("good settings")
+        } else if self.voters.contains(&node) {
             Config::with_id(node, self.voters.iter().copied()).expect("good settings")
         } else {
             Config::join(node)
         };
-        // A disk needs an id only if it can be swapped. Without one, the search need not found the cluster first.
-        let config = if self.swaps.is_empty() {
+        // A disk needs an id only if it can be swapped, or must remember a list. Without one, the search need not found the cluster first.
+        let config = if self.swaps.is_empty() && !self.truncates_lists {
             let blank = Election::new(config.clone(), Instant::now()).expect("good settings");
             config.restore(blank.state().hard_state().clone())
         } else {

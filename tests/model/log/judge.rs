@@ -34,6 +34,10 @@ pub(crate) enum Fault {
     NeedForgotten,
     /// A stand-in removes a voter while a learner is pending.
     RemovedEarly,
+    /// An empty log is elected without a permission, or without all voters.
+    EmptyLeader,
+    /// A truncated list has changed the target.
+    MajorityEvicted,
     StaleRead,
     CommitFell,
     /// A node is wrong about the writes that it has handed over.
@@ -89,6 +93,8 @@ pub(crate) enum Sight {
     TieBreakerWaits,
     /// A voter whose log is needed loses a ballot, and retries without being asked again.
     StandInRetries,
+    /// A node drops the request that its truncated list has made.
+    ListIgnored,
 }
 
 impl From<Sight> for u32 {
@@ -148,6 +154,12 @@ pub(crate) fn look(keeps_voters: bool, after: &mut World, was: &Node) -> Sights 
             fault = Some(Fault::TwoLeaders);
         }
         *by = node.id;
+        let is_empty = was.log.last().position.index == 0;
+        if let Some(is_permitted) = node.body.is_permitted.filter(|_| is_empty)
+            && !(is_permitted && nodes().all(|other| other.term == node.term))
+        {
+            fault = Some(Fault::EmptyLeader);
+        }
     }
     let misses = |leader: &Node| {
         let mut before = after

@@ -33,8 +33,6 @@ pub(crate) enum Input<'a> {
     Crash(u8),
     /// The node is killed and starts from its other disk.
     Swap,
-    /// The node replays its log up to the commit index that it has stored before its crash.
-    Replay,
     /// An entry with this name is proposed.
     Propose(u8),
     /// A read that must see everything up to this index.
@@ -81,8 +79,8 @@ pub(crate) struct Body {
     reads: Vec<(ReadIndex, u64)>,
     starts: u8,
     saved_commit: SavedCommit,
-    /// The node has applied the entries up to this index, so they are judged as committed.
-    replayed: u64,
+    /// Whether the node may found a cluster. `None`: it needs no permission.
+    pub(crate) is_permitted: Option<bool>,
 }
 
 impl std::fmt::Debug for Node {
@@ -116,10 +114,6 @@ impl Node {
         }
     }
 
-    pub(crate) fn can_replay(&self) -> bool {
-        self.commit < self.body.saved_commit.position.index
-    }
-
     pub(crate) fn is_flushing(&self) -> bool {
         self.body.flushing.is_some()
     }
@@ -145,7 +139,6 @@ impl Core for Body {
             self.flushing,
             &self.reads,
             self.saved_commit.position,
-            self.replayed > self.raft.commit(),
         );
         view(&self.raft, self.now, &rest)
     }
@@ -157,7 +150,7 @@ impl Core for Body {
             exact,
             term: state.term(),
             leads: self.is_elected(),
-            commit: self.raft.commit().max(self.replayed),
+            commit: self.raft.commit(),
             log: self.whole().log(),
             disk: self.disk.log(),
             unmounted: (self.unmounted.hard_state.as_ref())
@@ -179,7 +172,6 @@ impl Core for Body {
             Input::Flushed => 2,
             Input::Failed => 3,
             Input::Compact => 4,
-            Input::Replay => 5,
             Input::Swap => 6,
             Input::Order(number, _) => 16 + number,
             Input::Crash(kept) => 32 + u32::from(kept),
@@ -210,17 +202,13 @@ impl Core for Body {
                 body.raft.flush_failed(body.now);
             }
             Input::Crash(kept) => match body.crash(bounds, kept.into()) {
-                Some(started) => body = started,
+                Some(started) => {
+                    body = started;
+                    body.restore_commit(&mut step);
+                }
                 None => step.fault = Some(Fault::Damaged),
             },
             Input::Swap => body = body.swap(bounds),
-            Input::Replay => {
-                body.replayed = body.saved_commit.position.index;
-                step.sights.add(Sight::Replayed);
-                if !body.raft.holds(body.saved_commit) {
-                    step.fault = Some(Fault::CommitFell);
-                }
-            }
             // A refused proposal, read or command changes nothing.
             Input::Propose(name) => {
                 let _ = body.raft.propose(&[name]);
@@ -240,6 +228,13 @@ impl Core for Body {
         step.fault = step.fault.or_else(|| body.judge(self, input));
         if bounds.tie_breakers.contains(&body.id()) && body.serves() {
             step.fault = step.fault.or(Some(Fault::TieBreakerServes));
+        }
+        if bounds.truncates_lists {
+            let (was, is) = (self.raft.state(), body.raft.state());
+            step.sights
+                .add_if(Sight::ListIgnored, was.target().len() < is.target().len());
+            let is_evicted = is.hard_state().membership().target != bounds.voters;
+            step.fault = step.fault.or(is_evicted.then_some(Fault::MajorityEvicted));
         }
         if bounds.waits_for_need(body.id()) && matches!(input, Input::Letter(_)) {
             body.judge_retry(self, &mut step);
@@ -265,6 +260,8 @@ impl Body {
     fn start(bounds: &Bounds, id: u8, disk: Disk, now: Instant, starts: u8) -> Option<Self> {
         let config = bounds.config(id, starts);
         let mut raft = Replication::new(config, bounds.limits(), disk.recovered(), now).ok()?;
+        let is_permitted = bounds.permitted.as_ref().map(|it| it.contains(&id));
+        is_permitted.inspect(|it| raft.permit_founding(*it));
         if bounds.narrow {
             // The first measured flush sets the limit to the size of a message. No later one is measured.
             raft.begin_flush(now);
@@ -280,7 +277,7 @@ impl Body {
             reads: Vec::new(),
             starts,
             saved_commit: SavedCommit::default(),
-            replayed: 0,
+            is_permitted,
         })
     }
 
@@ -406,6 +403,17 @@ impl Body {
             saved_commit: newer.unwrap_or(self.saved_commit),
             ..Self::start(bounds, self.id(), disk, self.now, self.starts + 1)?
         })
+    }
+
+    /// Takes over the stored commit index, whose entries are then judged as committed.
+    fn restore_commit(&mut self, step: &mut Step) {
+        let before = self.raft.commit();
+        self.raft.restore_commit(self.saved_commit);
+        step.sights
+            .add_if(Sight::Replayed, self.raft.commit() > before);
+        if self.raft.commit() < self.saved_commit.position.index {
+            step.fault = Some(Fault::CommitFell);
+        }
     }
 
     fn swap(self, bounds: &Bounds) -> Self {

@@ -66,7 +66,6 @@ pub(crate) enum Action {
     Propose(u8),
     Read(u8),
     Compact(u8),
-    Replay(u8),
     /// The node is killed, and restarts with this many of the unflushed entries and other writes.
     Crash(u8, u8),
     /// The node is killed, and restarts on its other disk.
@@ -97,7 +96,6 @@ impl std::fmt::Debug for Action {
             Self::Compact(id) => write!(f, "{id} keeps a snapshot"),
             Self::Crash(id, kept) => write!(f, "{id} starts again with {kept} unflushed things"),
             Self::Swap(id) => write!(f, "{id} starts again on its other disk"),
-            Self::Replay(id) => write!(f, "{id} restores its commit index"),
             Self::Tick => write!(f, "a tick passes"),
             Self::Elect(id, by) => write!(f, "{id} campaigns, heard by {:?}", names(*by)),
             Self::Beat(id, by) => write!(f, "{id} beats, heard by {:?}", names(*by)),
@@ -367,7 +365,6 @@ impl Logs {
         match action {
             Action::Deliver(letter) => self.pump(world, letter.to, Input::Letter(letter), 0),
             Action::Flushed(id) => self.pump(world, id, Input::Flushed, 0),
-            Action::Replay(id) => self.pump(world, id, Input::Replay, 0),
             Action::Propose(id) => {
                 let name = b'a' + world.count.proposals;
                 world.count.proposals += 1;
@@ -456,9 +453,6 @@ impl Logs {
         }
         if bounds.swaps.get(usize::from(count.swaps)) == Some(&id) {
             actions.push(Action::Swap(id));
-        }
-        if node.can_replay() {
-            actions.push(Action::Replay(id));
         }
         if count.snapshots < bounds.snapshots && node.commit > node.log.snapshot.position.index {
             actions.push(Action::Compact(id));

@@ -1,13 +1,14 @@
 //! The leader compares the digests that all members have made of their states after the same entry.
 //!
-//! A replica that differs keeps running, because the majority can be the side that is wrong, and because a bug that
-//! affects all replicas would otherwise stop the whole cluster.
+//! Each member then gets a [`Verdict`]. A replica that differs keeps running and voting, because the majority can be the side that is
+//! wrong, and because a bug that affects all replicas would otherwise stop the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::{MachineView, Replication};
 use crate::diagnostics::notices::LineBudget;
+use crate::raft::history::{Digest, Finding, Verdict};
 use crate::types::id::Id;
 
 /// The shortest pause between two comparisons.
@@ -31,7 +32,15 @@ pub(super) struct Comparison<I> {
     next: Option<Instant>,
     /// How long to wait for the leader's digest.
     patience: Duration,
+    own: Option<Digest>,
+    /// A question has named the leader's hash, so a member whose state is equal could answer with it.
+    has_offered: bool,
     digests: BTreeMap<I, u64>,
+    /// The hash of a majority, and whether the states differ without one.
+    majority: Option<u64>,
+    is_split: bool,
+    /// A member has had newer rules than the active ones during this comparison.
+    pub(super) is_mixed: bool,
     /// Each with the entry at which it was noticed.
     differing: BTreeMap<I, u64>,
     /// `differing` has changed since the last line. A state that differs only now and then changes it in every round.
@@ -46,28 +55,33 @@ impl<I: Id> Comparison<I> {
             began: now,
             next: now.checked_add(PAUSE),
             patience: PATIENCE,
+            own: None,
+            has_offered: false,
             digests: BTreeMap::new(),
+            majority: None,
+            is_split: false,
+            is_mixed: false,
             differing: BTreeMap::new(),
             owes_line: false,
             lines: LineBudget::default(),
         }
     }
 
-    /// Keeps a digest if it belongs to the chosen entry. Returns whether it does.
-    pub(super) fn insert(&mut self, id: &I, digest: Option<(u64, u64)>) -> bool {
-        let Some((_, digest)) = digest.filter(|(index, _)| *index == self.index) else {
-            return false;
-        };
-        self.digests.insert(id.clone(), digest);
-        true
+    /// Keeps the hash that a member has reported, if it belongs to the chosen entry.
+    pub(super) fn insert(&mut self, id: &I, digest: Option<(u64, u64)>) {
+        if let Some((_, hash)) = digest.filter(|it| it.0 == self.index && self.has_offered) {
+            self.digests.insert(id.clone(), hash);
+        }
     }
 
     /// Waits for the leader's own digest, and measures its cost.
-    pub(super) fn watch(&mut self, now: Instant, me: &I, machine: &MachineView) {
+    pub(super) fn watch(&mut self, now: Instant, me: &I, machine: &MachineView<'_>) {
         if self.next.is_some() {
             return;
         }
-        if self.insert(me, machine.digest) || !machine.compares {
+        self.own = machine.digest.filter(|it| it.index == self.index).cloned();
+        (self.digests).extend(self.own.as_ref().map(|it| (me.clone(), it.fingerprint)));
+        if self.own.is_some() || !machine.compares {
             let took = now.saturating_duration_since(self.began);
             self.next = now.checked_add(took.saturating_mul(PAUSES).max(PAUSE));
             if took <= self.patience / 4 {
@@ -83,7 +97,7 @@ impl<I: Id> Comparison<I> {
         &mut self,
         now: Instant,
         log: &Replication<I>,
-        machine: &MachineView,
+        machine: &MachineView<'_>,
     ) -> u64 {
         let members: BTreeSet<_> = log.members().collect();
         self.digests.retain(|id, _| members.contains(id));
@@ -101,34 +115,74 @@ impl<I: Id> Comparison<I> {
             self.patience = self.patience.saturating_mul(2);
             // The log may not have grown. After a round without an entry, the members answer a request for the same entry again.
             (self.index, self.next) = (0, Some(now));
-            self.digests.clear();
+            self.clear();
         } else if machine.compares && members.len() > 1 && is_over {
             // No state machine has passed the last entry, and the question leaves before later entries are committed.
             (self.index, self.began, self.next) = (log.last().index, now, None);
-            self.digests.clear();
+            self.clear();
         }
+        self.has_offered = self.own.is_some();
         self.index
+    }
+
+    fn clear(&mut self) {
+        self.digests.clear();
+        (self.own, self.majority) = (None, None);
+        (self.is_split, self.is_mixed) = (false, false);
+    }
+
+    /// The same hash for all states that equal the leader's.
+    fn normalized(&self, hash: u64) -> u64 {
+        let own = self
+            .own
+            .as_ref()
+            .filter(|own| own.hashes().any(|it| it == hash));
+        own.map_or(hash, |own| own.fingerprint)
+    }
+
+    /// Call it after [`end_round`](Self::end_round).
+    pub(super) fn verdict_for(&self, id: &I) -> Verdict {
+        let Some(own) = &self.own else {
+            return Verdict::default();
+        };
+        let (finding, hash) = match (self.digests.get(id), self.majority) {
+            // Another release may not know that the majority's hash means the same as its own.
+            (Some(hash), Some(majority)) if self.normalized(*hash) == majority => {
+                (Finding::Majority, *hash)
+            }
+            (Some(_), Some(majority)) => (Finding::Majority, majority),
+            (Some(_), None) if self.is_split => (Finding::Split, own.complete),
+            _ => (Finding::Pending, own.complete),
+        };
+        Verdict::new(finding, hash, !self.is_mixed)
     }
 
     /// Names the members whose digests differ from that of a majority of all members. Without such a majority, it names them all.
     fn judge(&mut self, now: Instant, me: &I, members: &BTreeSet<&I>, is_over: bool) {
         let index = self.index;
-        let count = |digest: u64| self.digests.values().filter(|it| **it == digest).count();
-        let agrees = |(id, digest): (_, &u64)| (count(*digest) * 2 > members.len()).then_some(id);
-        let majority: Vec<&I> = self.digests.iter().filter_map(agrees).collect();
+        let normalized = |(id, hash): (_, &u64)| (id, self.normalized(*hash));
+        let hashes: BTreeMap<&I, u64> = self.digests.iter().map(normalized).collect();
+        let count = |hash: u64| hashes.values().filter(|it| **it == hash).count();
+        self.majority = hashes
+            .values()
+            .copied()
+            .find(|it| count(*it) * 2 > members.len());
+        self.is_split = self.majority.is_none() && hashes.values().min() != hashes.values().max();
+        let agrees =
+            |(id, hash): (&&'_ I, &u64)| (Some(*hash) == self.majority).then(|| (*id).clone());
+        let majority: Vec<I> = hashes.iter().filter_map(agrees).collect();
         let mut silent = members.clone();
         silent.retain(|id| !self.digests.contains_key(*id));
         if majority.is_empty() && !silent.is_empty() {
             // One digest against another does not tell which is wrong, and the third may only be late. So this verdict waits until the
             // end, and does not replace an earlier one.
-            let states: BTreeSet<_> = self.digests.values().collect();
-            if states.len() < 2 || !is_over || !self.differing.is_empty() {
+            if !self.is_split || !is_over || !self.differing.is_empty() {
                 return;
             }
         }
         let before = self.differing.clone();
         for id in self.digests.keys() {
-            if majority.contains(&id) {
+            if majority.contains(id) {
                 self.differing.remove(id);
             } else {
                 self.differing.entry(id.clone()).or_insert(index);
@@ -150,8 +204,8 @@ impl<I: Id> Comparison<I> {
             tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}, and no state has a majority: fix the state machine, then back up \
                 the replica that you trust, move all logs aside, and restore the cluster from that backup");
         } else {
-            tracing::error!(node = ?me, "the replicas {named:?} differ from {majority:?} at entry {index}: fix the state machine, then restart {named:?} \
-                one at a time, with their logs moved aside");
+            tracing::error!(node = ?me, "the replicas {named:?} differ from {majority:?} at entry {index}: if {named:?} run a new release, roll them back. \
+                Otherwise fix the state machine, then restart them one at a time, with their logs moved aside");
         }
     }
 
@@ -172,13 +226,14 @@ mod tests {
             comparison.patience = PATIENCE * 16;
             for index in 1..10 {
                 (comparison.index, comparison.next) = (index, None);
+                let digest = Digest::exact(index, 7);
                 let machine = MachineView {
                     applied: index,
                     newest: 0,
                     allowed: 0,
                     in_force: 0,
                     compares: true,
-                    digest: Some((index, 7)),
+                    digest: Some(&digest),
                 };
                 comparison.watch(start + took, &1_u64, &machine);
             }

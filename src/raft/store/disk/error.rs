@@ -34,6 +34,11 @@ pub enum DiskLogError {
         /// The error of the operating system.
         source: io::Error,
     },
+    /// A file of the open log was deleted, moved or replaced. The writes are kept, and the next flush retries them.
+    Deleted {
+        /// The file.
+        path: PathBuf,
+    },
     /// The directory is in use by another process or another `DiskLog`. A `DiskLog` that this process has dropped causes
     /// this error only if it takes more than 10 s to close.
     Locked {
@@ -116,6 +121,7 @@ impl DiskLogError {
         match self {
             Self::Io { path, .. }
             | Self::Full { path, .. }
+            | Self::Deleted { path }
             | Self::Locked { path }
             | Self::NotALog { path }
             | Self::Damaged { path, .. }
@@ -183,6 +189,7 @@ impl From<DiskLogError> for LogStoreError {
     fn from(error: DiskLogError) -> Self {
         match error {
             DiskLogError::Full { .. } => Self::Full(error.into()),
+            DiskLogError::Deleted { .. } => Self::Deleted(error.into()),
             DiskLogError::Damaged { .. } | DiskLogError::NotALog { .. } => {
                 Self::Damaged(error.into())
             }
@@ -206,6 +213,10 @@ impl fmt::Display for DiskLogError {
             Self::Full { source, .. } => {
                 write!(f, "{source}: free up disk space, and the node will resume automatically")
             }
+            Self::Deleted { .. } => f.write_str(
+                "the file is missing or was replaced, so this node stores no more writes, and a restart loses its data: if the file \
+                 was moved, move it back. Otherwise save the state with `backup_stale` before you stop any node",
+            ),
             Self::Locked { .. } => f.write_str(
                 "the directory is locked by another process or another DiskLog: stop the other instance, or give this node its \
                  own directory",

@@ -1,65 +1,90 @@
-//! Warns if the files of an open log are deleted, moved or replaced.
+//! Notices if the files of an open log are deleted, moved or replaced.
 //!
-//! On Unix, writes to a deleted file still succeed. So the node keeps acknowledging entries that its next start will not find.
+//! On Unix, writes to a deleted file still succeed, so the node would acknowledge entries that its next start does not find. Each flush
+//! therefore waits while a file is lost. A lost snapshot is written again instead, because the store still has it open.
 
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::folder::{LogFolder, snapshots_in};
+use tokio::sync::watch;
+
+use super::error::DiskLogError;
+use super::folder::LogFolder;
+use super::snapshots::InstalledSnapshot;
 use crate::diagnostics::notices::Notices;
+use crate::runtime::clock::now;
 
-/// The time between two checks.
+/// The time between two checks of an idle log.
 pub(super) const PERIOD: Duration = Duration::from_secs(3);
 
+#[derive(Debug)]
 pub(super) struct FileWatch {
-    directory: PathBuf,
     /// The files that stay open, each with its inode.
     files: Vec<(PathBuf, u64)>,
-    /// Once a log has a snapshot, it always has one, because the old file is removed after the new one is installed.
-    needs_snapshot: bool,
-    notices: Notices,
+    /// The installed snapshot and its path. The channel only serves as a cell.
+    snapshot: watch::Sender<Option<(PathBuf, Arc<InstalledSnapshot>)>>,
 }
 
 impl FileWatch {
-    pub(super) fn new(folder: &LogFolder, has_snapshot: bool) -> Self {
+    pub(super) fn new(folder: &LogFolder, snapshot: Option<&Arc<InstalledSnapshot>>) -> Arc<Self> {
         let paths = [&folder.log, &folder.journal, &folder.flushed].into_iter();
         let files = paths.filter_map(|path| Some((path.clone(), inode_at(path).ok()?)));
-        Self {
-            directory: folder.path.clone(),
+        let this = Self {
             files: files.collect(),
-            needs_snapshot: has_snapshot,
-            notices: Notices::default(),
-        }
-    }
-
-    /// Looks at the directory, which blocks.
-    pub(super) fn check(&mut self, now: Instant) {
-        self.notices.expire(now);
-        if let Some(path) = self.find_lost() {
-            let detail = format!(
-                "{} is missing or was replaced, so a restart loses this node's data: stop the writes and take a backup now (with \
-                 `backup_stale` if there is no leader), before you stop any node",
-                path.display()
-            );
-            let topic = "the files of the running log were deleted";
-            self.notices.warn_of(topic, &detail, now);
-        }
-    }
-
-    /// Other errors, such as too many open files, say nothing about the files.
-    fn find_lost(&mut self) -> Option<PathBuf> {
-        let is_lost = |(path, inode): &&(PathBuf, u64)| match inode_at(path) {
-            Ok(found) => found != *inode,
-            Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+            snapshot: watch::Sender::default(),
         };
-        if let Some((path, _)) = self.files.iter().find(is_lost) {
-            return Some(path.clone());
+        this.watch_snapshot(folder, snapshot);
+        Arc::new(this)
+    }
+
+    pub(super) fn watch_snapshot(
+        &self,
+        folder: &LogFolder,
+        snapshot: Option<&Arc<InstalledSnapshot>>,
+    ) {
+        let watched = snapshot.map(|it| (folder.snapshot(&it.snapshot), Arc::clone(it)));
+        self.snapshot.send_replace(watched);
+    }
+
+    /// Fails if a file is lost. It blocks.
+    pub(super) fn check(&self) -> Result<(), DiskLogError> {
+        let deleted = |path: &PathBuf| DiskLogError::Deleted { path: path.clone() };
+        let mut files = self.files.iter();
+        if let Some((path, _)) = files.find(|(path, inode)| is_lost(path, Some(*inode))) {
+            return Err(deleted(path));
         }
-        let has_snapshot = !snapshots_in(&self.directory).ok()?.is_empty();
-        self.needs_snapshot |= has_snapshot;
-        (self.needs_snapshot && !has_snapshot).then(|| self.directory.join("snapshot-*"))
+        if let Some((path, snapshot)) = &*self.snapshot.borrow()
+            && is_lost(path, None)
+        {
+            snapshot.write_again(path).map_err(|_| deleted(path))?;
+            tracing::warn!(
+                ?path,
+                "the snapshot of the running log was deleted, so this node has written it again"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns a check for the time between flushes, which warns of a lost file.
+    pub(super) fn idle_check(self: &Arc<Self>) -> impl FnMut() + use<> {
+        let (this, mut notices) = (Arc::downgrade(self), <Notices>::default());
+        move || {
+            notices.expire(now());
+            if let Some(Err(error)) = this.upgrade().map(|it| it.check()) {
+                notices.warn_of("the files of the running log were deleted", &error, now());
+            }
+        }
+    }
+}
+
+/// Other errors, such as too many open files, say nothing about the file.
+fn is_lost(path: &Path, inode: Option<u64>) -> bool {
+    match inode_at(path) {
+        Ok(found) => inode.is_some_and(|it| it != found),
+        Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
     }
 }
 

@@ -117,6 +117,19 @@ impl LogFolder {
         self.sync()
     }
 
+    /// Makes the directory itself durable, which may be new.
+    pub(super) fn sync_parent(&self) -> Result<(), DiskLogError> {
+        let Some(parent) = self.path.parent() else {
+            return Ok(());
+        };
+        match sync_directory(parent) {
+            Err(error) if !is_unsyncable(&error) => {
+                Err(DiskLogError::io(parent, "syncing the directory", error))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Makes created and renamed files durable.
     pub(super) fn sync(&self) -> Result<(), DiskLogError> {
         sync_directory(&self.path)
@@ -124,8 +137,18 @@ impl LogFolder {
     }
 }
 
+/// The parent of a mount point or of a prepared directory can be unreadable, read-only, or on a file system that cannot sync.
+fn is_unsyncable(error: &io::Error) -> bool {
+    use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+
+    matches!(
+        error.kind(),
+        PermissionDenied | ReadOnlyFilesystem | InvalidInput | Unsupported
+    )
+}
+
 #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
-pub(super) fn snapshots_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+fn snapshots_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -134,4 +157,25 @@ pub(super) fn snapshots_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     Ok(found)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use crate::test_folder::Folder;
+
+    #[test]
+    fn a_parent_that_cannot_sync_is_accepted_and_any_other_failure_is_reported() {
+        let root = Folder::new();
+        let mut folder = LogFolder::open(&root).unwrap();
+        folder.sync_parent().unwrap();
+        // Syncing a device gives `EINVAL`, as on a file system that cannot sync directories.
+        folder.path = "/dev/null/a.node".into();
+        folder.sync_parent().unwrap();
+        folder.path = root.join("gone/a.node");
+        let error = folder.sync_parent().unwrap_err().to_string();
+        assert!(error.contains("syncing the directory"), "{error}");
+        let input_output_error = io::Error::from_raw_os_error(5);
+        assert!(!is_unsyncable(&input_output_error));
+    }
 }

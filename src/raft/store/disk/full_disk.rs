@@ -14,15 +14,15 @@ use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 use tokio::sync::{mpsc, oneshot};
 
+use super::error::DiskLogError;
 use super::folder::LogFolder;
 use super::reserve::Reserve;
 use crate::store::files::is_full;
 
-/// A write that waits because the disk is full.
+/// A write that waits because the disk is full, or because a file is lost.
 #[derive(Debug)]
 pub(super) struct BlockedWrite {
-    /// The error of the system.
-    pub(super) error: io::Error,
+    pub(super) error: DiskLogError,
     /// Send to try again. Drop to give up.
     pub(super) retry: oneshot::Sender<()>,
 }
@@ -31,6 +31,7 @@ pub(super) struct BlockedWrite {
 #[derive(Clone, Debug)]
 pub(super) struct FullDiskWaiter {
     reports: mpsc::Sender<BlockedWrite>,
+    directory: PathBuf,
     /// A write waits only during a flush, because only then does the store poll for reports. The thread for reads can write too: to make
     /// room in its cache, the database writes out pages that the last commit left there. During a flush, such a write waits like any other.
     /// At other times it fails, and the database ignores the error and keeps the page in memory.
@@ -47,6 +48,7 @@ impl FullDiskWaiter {
         let (reports, blocked) = mpsc::channel(1);
         let waiter = Self {
             reports,
+            directory: folder.path.clone(),
             is_flushing: Arc::default(),
             part: folder.part.clone(),
             is_part_discarded: Arc::default(),
@@ -70,6 +72,13 @@ impl FullDiskWaiter {
         self.is_part_discarded.load(Ordering::Relaxed)
     }
 
+    /// Reports the error, and returns `true` when the store wants to try again.
+    pub(super) fn wait(&self, error: DiskLogError) -> bool {
+        let (retry, answer) = oneshot::channel();
+        let blocked = BlockedWrite { error, retry };
+        self.reports.blocking_send(blocked).is_ok() && answer.blocking_recv().is_ok()
+    }
+
     /// Repeats a write while the disk is full and the store wants to try again.
     #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn write<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
@@ -82,10 +91,11 @@ impl FullDiskWaiter {
             if is_reported && self.reserve.give_half() {
                 continue;
             }
-            let kind = error.kind();
-            let (retry, answer) = oneshot::channel();
-            let blocked = BlockedWrite { error, retry };
-            if self.reports.blocking_send(blocked).is_err() || answer.blocking_recv().is_err() {
+            let (kind, path) = (error.kind(), self.directory.clone());
+            if !self.wait(DiskLogError::Full {
+                path,
+                source: error,
+            }) {
                 return Err(kind.into());
             }
             is_reported = true;

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures::future::{join, join_all};
 use streamraft::Command;
@@ -25,6 +26,10 @@ enum Fault {
     /// All nodes that have no other fault crash at once.
     PowerFailure,
     LostDisk,
+    /// The node runs for a while with a list of only itself, sometimes on an empty disk.
+    TruncatedList,
+    /// All nodes run for a while on empty disks, and then get their own back.
+    Unmounted,
     Stop,
     Pause,
     PauseStateMachine,
@@ -41,6 +46,8 @@ const ALL: &[Fault] = &[
     Fault::Crash,
     Fault::PowerFailure,
     Fault::LostDisk,
+    Fault::TruncatedList,
+    Fault::Unmounted,
     Fault::Stop,
     Fault::Pause,
     Fault::PauseStateMachine,
@@ -58,8 +65,8 @@ pub(super) async fn run(world: Rc<World>) {
     (1..=world.size).for_each(|id| world.start(id));
     let callers = join_all((0..CALLERS).map(|_| call(&world)));
     let course = async {
-        // A disk that is lost before the cluster is founded would lead to a second cluster.
         catch_up(&world).await;
+        world.may_found.set(false);
         let (end, busy) = (Instant::now() + ms(FAULTS), RefCell::default());
         join_all((0..=world.up_to(1)).map(|_| cause_faults(&world, &busy, end))).await;
         world.network.noise.set(0);
@@ -93,32 +100,60 @@ async fn cause_faults(world: &Rc<World>, busy: &RefCell<BTreeSet<u64>>, end: Ins
         let fault = world.pick(ALL);
         let leader = (world.leader()).filter(|_| fault == Fault::Transfer || world.chance(500));
         let mut ids = match fault {
-            Fault::PowerFailure => Vec::from_iter(1..=world.size),
+            // With another fault, some node would keep its disk, and take the other disks for lost.
+            Fault::Unmounted if !busy.borrow().is_empty() => continue,
+            Fault::PowerFailure | Fault::Unmounted => Vec::from_iter(1..=world.size),
             _ => vec![leader.unwrap_or_else(|| world.any_node())],
         };
         ids.retain(|id| busy.borrow_mut().insert(*id));
-        join_all(ids.iter().map(|id| cause(world, fault, *id))).await;
+        let duration = |_: &u64| ms(1 + world.up_to(world.pick(&[50, 600, 1_500])));
+        let shared = (fault == Fault::Unmounted).then(|| duration(&0) + ms(400));
+        let faults = ids
+            .iter()
+            .map(|id| cause(world, fault, *id, shared.unwrap_or_else(|| duration(id))));
+        join_all(faults).await;
         busy.borrow_mut().retain(|id| !ids.contains(id));
     }
 }
 
 /// Causes a fault, and ends it.
-async fn cause(world: &Rc<World>, fault: Fault, id: u64) {
+async fn cause(world: &Rc<World>, fault: Fault, id: u64, duration: Duration) {
     let (process, disk) = (world.process(id), &world.disks[&id]);
-    let duration = ms(1 + world.up_to(world.pick(&[50, 600, 1_500])));
     tracing::info!(node = id, ?duration, "fault: {fault:?}");
     match fault {
         Fault::Crash | Fault::PowerFailure | Fault::LostDisk => {
-            world.count(Event::Crash);
-            for pid in process.pids {
-                world.executor.end(pid);
-            }
+            crash(world, id);
             sleep(duration).await;
-            // With a second lost disk, a majority could forget a committed entry.
-            if fault == Fault::LostDisk && !world.has_had(Event::LostDisk) {
-                world.count(Event::LostDisk);
-                disk.borrow_mut().durable = None;
+            if fault == Fault::LostDisk {
+                lose_disk(world, id);
             }
+            world.start(id);
+        }
+        Fault::TruncatedList => {
+            world.count(Event::TruncatedList);
+            crash(world, id);
+            if world.chance(300) {
+                lose_disk(world, id);
+            }
+            world.start_with(id, [id]);
+            sleep(duration).await;
+            for other in (1..=world.size).filter(|it| *it != id) {
+                let state = world.process(other).leadership.state();
+                assert_ne!(state.target(), [id], "node {id} has evicted the majority");
+            }
+            crash(world, id);
+            world.start(id);
+        }
+        Fault::Unmounted => {
+            world.count(Event::Unmounted);
+            crash(world, id);
+            let volume = disk.borrow_mut().durable.take();
+            sleep(ms(MAX_DELAY)).await;
+            world.start(id);
+            sleep(duration).await;
+            crash(world, id);
+            sleep(ms(MAX_DELAY)).await;
+            disk.borrow_mut().durable = volume;
             world.start(id);
         }
         Fault::Stop => {
@@ -155,6 +190,21 @@ async fn cause(world: &Rc<World>, fault: Fault, id: u64) {
                 cuts.swap_remove(at);
             }
         }
+    }
+}
+
+fn crash(world: &World, id: u64) {
+    world.count(Event::Crash);
+    for pid in world.process(id).pids {
+        world.executor.end(pid);
+    }
+}
+
+/// With a second lost disk, a majority could forget a committed entry.
+fn lose_disk(world: &World, id: u64) {
+    if !world.has_had(Event::LostDisk) {
+        world.count(Event::LostDisk);
+        world.disks[&id].borrow_mut().durable = None;
     }
 }
 

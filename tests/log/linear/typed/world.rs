@@ -47,6 +47,8 @@ pub(super) enum Event {
     JobWriteOutlivedTerm,
     Crash,
     LostDisk,
+    TruncatedList,
+    Unmounted,
     Partition,
     Replayed,
     SnapshotInstalled,
@@ -71,6 +73,8 @@ impl Event {
         Self::JobWriteOutlivedTerm,
         Self::Crash,
         Self::LostDisk,
+        Self::TruncatedList,
+        Self::Unmounted,
         Self::Partition,
         Self::Replayed,
         Self::SnapshotInstalled,
@@ -125,6 +129,8 @@ pub(super) struct World {
     pub(super) network: Network,
     pub(super) disks: BTreeMap<u64, Rc<RefCell<Trouble>>>,
     pub(super) phase: Cell<Phase>,
+    /// Whether the permission to found the cluster is still valid.
+    pub(super) may_found: Cell<bool>,
     pub(super) book: RefCell<Book>,
     pub(super) order: RefCell<Order>,
     pub(super) rng: RefCell<Rng>,
@@ -159,6 +165,7 @@ impl World {
             network: Network::new(pick(&[1, 5, 20]), pick(&[0, 10, 50]) as u16),
             disks,
             phase: Cell::new(Phase::Faults),
+            may_found: Cell::new(true),
             book: RefCell::new(Book::new()),
             order: RefCell::default(),
             rng: RefCell::new(rng),
@@ -187,7 +194,9 @@ impl World {
             let check_log = |_| {
                 for line in log.take() {
                     println!("{:?} {line}", origin.elapsed());
-                    assert!(!line.contains(" ERROR "), "{line}");
+                    let is_expected = world.has_had(Event::TruncatedList)
+                        && line.contains("peer list is ignored");
+                    assert!(!line.contains(" ERROR ") || is_expected, "{line}");
                 }
             };
             world.executor.run(check_log).await;
@@ -207,17 +216,22 @@ impl World {
 
     /// Starts a node from the content of its disk.
     pub(super) fn start(self: &Rc<Self>, id: u64) {
-        let config = Config::with_id(id, 1..=self.size).unwrap();
+        self.start_with(id, 1..=self.size);
+    }
+
+    pub(super) fn start_with(self: &Rc<Self>, id: u64, list: impl IntoIterator<Item = u64>) {
+        let config = Config::with_id(id, list).unwrap();
         let config = config.election_timeout(ms(200)).heartbeat_interval(ms(60));
         let config = config.drain_timeout(ms(self.pick(&[0, 300])));
         let store = Troubled::after_crash(&self.disks[&id]);
         let mut raft = Raft::new(config, self.limits, store).unwrap();
+        raft.permit_founding(self.may_found.get());
         let ((handle, applying), leadership) = (raft.replicate(), raft.leadership());
         let pid = self.next_pid.replace(self.next_pid.get() + 2);
         let ((inbox, received), (outbox, sent)) = (mpsc::unbounded(), mpsc::unbounded());
         let (transport, (stop, stopped)) = (Both::new(received, outbox), oneshot::channel());
         if self.chance(500) {
-            // A stale read makes the node apply entries on the word of its store. `Registers` compares them with those of other nodes.
+            // A restarted node applies entries on the word of its store. `Registers` compares them with those of other nodes.
             let (world, handle) = (
                 Rc::clone(self),
                 ReplicatedHandle::<Registers>::clone(&handle),

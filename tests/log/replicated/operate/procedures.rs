@@ -21,6 +21,7 @@ use super::habits::{
     back_up_after_restart, keep_refused_setting, mix_up_volumes, replace_disks_when_ready,
     scale_up_in_order,
 };
+use super::mishaps::{leave_recovery_set, list_only_itself, truncate_list, unmount_volumes};
 use super::operator::{Operator, without};
 use super::overlaps::{interrupt_growth, interrupt_move, interrupt_removal};
 use super::site::{Kind, OUTAGE, skip};
@@ -65,7 +66,11 @@ fn every_procedure_of_the_guide_completes_and_loses_nothing() {
         scale_up_in_order,
         mix_up_volumes,
         back_up_after_restart,
-        keep_refused_setting
+        keep_refused_setting,
+        unmount_volumes,
+        truncate_list,
+        list_only_itself,
+        leave_recovery_set
     ];
     let with_log = [of_any_peer_list(), own].concat();
     for seed in seeds(1) {
@@ -177,9 +182,9 @@ async fn change_address<B: Kind>(it: &mut Operator<B>) {
 async fn shrink<B: Kind>(it: &mut Operator<B>) {
     let (last, mark) = (it.found("abc").await.to_string(), it.mark());
     let others = without("abc", &last);
-    it.site.list = without("abc", others);
-    it.roll(&last).await;
     for old in others.chars() {
+        it.site.list = without(it.site.list, &old.to_string());
+        it.roll(it.site.list).await;
         retire(it, mark, &old.to_string()).await;
     }
 }
@@ -271,11 +276,11 @@ async fn forget_list(it: &mut WithLog) {
     it.finish().await;
     it.lose(&name).await;
     it.site.list = "";
-    // On this port, the other nodes cannot find it.
-    let stray = it.site.config(node).listen("127.0.0.1:0");
-    it.site.start_with(node, stray).await;
-    until_async(PATIENCE, async || it.site.nodes[&node].bank.is_ready()).await;
-    it.lose(&name).await;
+    for permission in ["", "always"] {
+        let error =
+            Replicated::<Bank>::new(it.site.config(node).new_cluster(permission)).unwrap_err();
+        assert!(error.to_string().starts_with("peers: not set"), "{error}");
+    }
     it.site.list = "abc";
     it.start(&name).await;
 }

@@ -220,7 +220,7 @@ async fn a_setting_that_has_met_an_idle_cluster_is_used_up_and_a_later_loss_is_r
 
 #[tokio::test]
 #[ignore = "second level: `tests/long` runs it"]
-async fn an_old_member_rejoins_unless_its_state_has_writes_that_the_cluster_has_lost() {
+async fn an_old_member_with_writes_that_the_cluster_has_lost_exits_until_its_log_is_moved_aside() {
     let Some(mut site) = Site::founded("abc").await else {
         return;
     };
@@ -262,24 +262,27 @@ async fn an_old_member_rejoins_unless_its_state_has_writes_that_the_cluster_has_
     site.start('a').await;
     site.recover_from = site.position('a').await;
     site.stop("a").await;
+    // Nodes that never answer must be off the list.
+    site.list = "a";
     site.start('a').await;
     skip(OUTAGE).await;
+    site.write('a').await;
+    site.list = "abc";
+    site.roll("a").await;
     // The new log grows beyond b's snapshot.
     for _ in 0..60 {
         site.write('a').await;
     }
     skip(2 * OUTAGE).await;
     site.logs("this node is the only voter").await;
-    site.start('c').await;
-    site.write('c').await;
-    for _ in 0..2 {
-        let mut returned = Running::new(site.open('b').await);
+    for node in "bcbc".chars() {
+        let mut returned = Running::new(site.open(node).await);
         let ended = tokio::time::timeout(PATIENCE, &mut returned.task).await;
         let error = ended.unwrap().unwrap().unwrap_err().to_string();
         assert!(error.contains("recovered without this node"), "{error}");
     }
-    site.lose("b").await;
-    site.start('b').await;
+    site.lose("bc").await;
+    site.start_all("bc").await;
     site.assert_full().await;
 }
 

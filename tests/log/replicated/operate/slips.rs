@@ -42,11 +42,10 @@ async fn a_node_that_has_founded_a_second_cluster_refuses_requests_once_its_list
         return;
     };
     site.lose("c").await;
-    site.list = "";
+    site.list = "c";
     // On this port, the other nodes cannot find it.
-    let stray = Running::start(&site.config('c').listen("127.0.0.1:0"));
+    let stray = Running::start(&site.config('c').listen("127.0.0.1:0").new_cluster("always"));
     assert_eq!(stray.bank.write(deposit(100)).await, Ok(100));
-    site.logs("peers_secret is set, but peers is not").await;
     stray.stop().await;
 
     site.list = "abc";
@@ -58,7 +57,7 @@ async fn a_node_that_has_founded_a_second_cluster_refuses_requests_once_its_list
         runs.set(runs.get() - 1);
     });
     let checks = async {
-        site.logs("refuses all requests, because [a, b]").await;
+        site.logs("refuses all requests, because [").await;
         // It has had the time to elect itself.
         sleep(Duration::from_secs(3)).await;
         assert_eq!(bank.write(deposit(1)).await, Err(RequestError::Stopped));
@@ -71,6 +70,33 @@ async fn a_node_that_has_founded_a_second_cluster_refuses_requests_once_its_list
     site.write('a').await;
     site.lose("c").await;
     site.start('c').await;
+    site.assert_full().await;
+}
+
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn clusters_of_equal_size_in_one_list_all_refuse_requests() {
+    let Some(mut site) = Site::founded("a").await else {
+        return;
+    };
+    site.list = "b";
+    site.new_cluster.set("always");
+    site.start('b').await;
+    site.until_full().await;
+    site.stop("ab").await;
+    site.list = "ab";
+    site.start_all("ab").await;
+    for node in site.nodes.values() {
+        assert_eq!(
+            node.bank.write(deposit(1)).await,
+            Err(RequestError::Stopped)
+        );
+    }
+    assert_eq!(site.log.count("refuses all requests"), 2);
+
+    site.lose("b").await;
+    site.stop("a").await;
+    site.start_all("ab").await;
     site.assert_full().await;
 }
 

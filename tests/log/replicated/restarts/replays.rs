@@ -1,7 +1,6 @@
 //! Races between a replay and a new leader. The tests play the leader, and decide when the node and its state machine are polled.
 
 use std::future::{poll_fn, ready};
-use std::task::Poll;
 
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, poll};
@@ -15,11 +14,9 @@ use support::traces::listen;
 use tokio::time::sleep;
 use tracing::Level;
 
-use super::crash;
 use crate::ms;
 use crate::node::{Group, Node, Troubled, config};
 use crate::protocol::one::at;
-use crate::replicated::upgrades::{NewBank, with_fee};
 use crate::replicated::{Bank, deposit, restart, start};
 
 /// The index of the first deposit. Before it, the leader begins its term and opens a session.
@@ -111,12 +108,6 @@ impl Restarted {
         self.until(self.bank.clone().read_stale(Bank::total)).await
     }
 
-    /// Begins a stale read, but does not let the state machine run.
-    async fn request_replay(&mut self) {
-        assert_eq!(self.bank.read_stale(Bank::total).now_or_never(), None);
-        self.poll_node().await;
-    }
-
     /// Delivers a heartbeat and entries from the leader of this term. Nodes 2 and 3 take turns.
     fn append(&mut self, term: u64, previous: LogPosition, commit: u64, entries: Option<Batch>) {
         let leader = 2 + term % 2;
@@ -148,130 +139,25 @@ impl Restarted {
     fn replace_after(&mut self, index: u64, count: u64) {
         self.append(2, at(1, index), index + count, self.noops(index + 1, count));
     }
-
-    /// Asks for the digest of the state after an entry. Returns it if the node already has it.
-    async fn ask_for_digest(&mut self, index: u64) -> Option<u64> {
-        let question = AppendEntries::new(LogHeader::new(0, 0), at(2, index), 0, None);
-        self.node()
-            .on_receive(2, RaftMessage::AppendEntries(question));
-        let mut reports = Vec::new();
-        let _ = poll!(poll_fn(|cx| self.group.poll_while(cx, |_, message| {
-            if let RaftMessage::Report(report) = message {
-                reports.push(report.digest);
-            }
-            true
-        })));
-        reports[0].filter(|it| it.0 == index).map(|it| it.1)
-    }
-
-    async fn digest(&mut self, index: u64) -> Option<u64> {
-        self.ask_for_digest(index).await;
-        self.until(sleep(ms(1))).await;
-        self.ask_for_digest(index).await
-    }
 }
 
-/// The leader would otherwise report a healthy replica as diverged.
 #[tokio::test(start_paused = true)]
-async fn replayed_writes_that_the_cluster_has_lost_enter_no_comparison() {
-    let mut node = Restarted::new(2).await;
-    node.commit(FIRST);
-    let digest = node.digest(FIRST).await.expect("nothing was replayed yet");
+async fn a_leader_replaces_only_the_entries_after_the_stored_commit_index() {
+    let mut node = Restarted::with(3, |it| it.position.index = FIRST + 1).await;
+    node.replace_after(FIRST + 1, 1);
     assert_eq!(node.total().await, Ok(2));
-    assert_eq!(node.digest(FIRST + 1).await, None);
-    node.replace_after(FIRST, 1);
-    assert_eq!(node.digest(FIRST + 1).await, Some(digest));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_is_compared_as_soon_as_the_leader_has_confirmed_its_replay() {
-    let mut node = Restarted::new(1).await;
-    node.request_replay().await;
-    node.commit(FIRST);
-    node.poll_node().await;
-    node.ask_for_digest(FIRST).await;
-    node.replace_after(FIRST, 1);
-    assert!(node.digest(FIRST).await.is_some());
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_without_a_snapshot_forgets_lost_writes_whatever_the_length_of_the_new_log() {
     for count in 1..=3 {
         let mut node = Restarted::new(3).await;
         assert_eq!(node.total().await, Ok(3));
-        node.replace_after(FIRST, count);
-        assert_eq!(node.total().await, Ok(1), "{count}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn lost_writes_enter_no_snapshot_if_other_entries_are_committed_during_the_replay() {
-    // A state machine that is late only considers a snapshot after a full batch of commands.
-    for (lost, is_late) in [(1, false), (300, true)] {
-        let mut node = Restarted::new(1 + lost).await;
-        node.request_replay().await;
-        if !is_late {
-            assert!(poll!(&mut node.machine).is_pending());
+        // A node ends only once it has stored the leader's term.
+        for _ in 0..2 {
+            node.replace_after(FIRST, count);
+            node.poll_node().await;
         }
-        node.replace_after(FIRST, lost);
-        node.poll_node().await;
-        assert_eq!(node.total().await, Ok(1));
-        assert!(node.node().log().snapshot().is_some());
-        let bank = crash(&mut node.group, 1);
-        assert_eq!(node.group.until(bank.read_stale(Bank::total)).await, Ok(1));
+        let mut store = node.group.stores.remove(&1).expect("the node has ended");
+        let kept = store.recovered();
+        assert_eq!((kept.last, kept.terms.len()), (FIRST + 2, 1), "{count}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_activates_rules_again_that_were_lost_with_its_replayed_entries() {
-    let mut node = Restarted::from_log(log_with::<NewBank>([with_fee(0)]).await, |_| {});
-    let bank = start::<NewBank>(&mut node.group, 1);
-    node.group.until(bank.read_stale(|_| ())).await.unwrap();
-    assert_eq!(bank.rules(), 2);
-    node.replace_after(1, 1);
-    node.group.run(ms(1_000)).await;
-    let (log, _guard) = listen(Level::INFO);
-    node.node().force_nodes([1]).unwrap();
-    node.group.run(ms(1_000)).await;
-    assert_eq!(log.count("all members allow rules 2"), 1);
-}
-
-/// The state machine can start over only once, so it could not forget these entries if they were replaced again.
-#[tokio::test(start_paused = true)]
-async fn entries_that_were_replaced_and_have_returned_are_not_replayed() {
-    let mut node = Restarted::new(2).await;
-    node.append(2, at(1, FIRST), FIRST, node.noops(FIRST + 1, 1));
-    node.poll_node().await;
-    node.append(3, at(1, FIRST), FIRST, node.old_log.from(FIRST + 1));
-    node.request_replay().await;
-    node.append(4, at(1, FIRST), FIRST + 1, node.noops(FIRST + 1, 1));
-    assert_eq!(node.total().await, Ok(1));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_stale_read_waits_for_neither_the_disk_nor_a_timer_when_its_replay_starts_over() {
-    // The node needs a snapshot, because a state machine that takes its first one wakes the node anyway.
-    let mut node = Restarted::with(2, |it| it.position.index = FIRST).await;
-    for total in 1..=2 {
-        node.commit(FIRST + total - 1);
-        assert_eq!(node.total().await, Ok(total));
-    }
-    node.until(sleep(ms(300))).await;
-    let mut node = Restarted::from_store(node.node().store().shared(), node.old_log);
-    node.commit(FIRST);
-    node.request_replay().await;
-    node.node().store().trouble.borrow_mut().stalls = true;
-    node.replace_after(FIRST, 1);
-    let mut task = tokio_test::task::spawn(poll_fn(|cx| node.group.poll_while(cx, |_, _| true)));
-    assert_eq!(task.poll(), Poll::Pending);
-    for _ in 0..3 {
-        assert!(!task.is_woken() || task.poll().is_pending());
-        assert!(poll!(&mut node.machine).is_pending());
-    }
-    assert_eq!(
-        node.bank.read_stale(Bank::total).now_or_never(),
-        Some(Ok(1))
-    );
 }
 
 #[tokio::test(start_paused = true)]

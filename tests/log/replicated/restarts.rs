@@ -91,8 +91,8 @@ async fn a_replay_ends_before_a_command_that_has_stopped_the_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_the_last_copy_of_committed_writes_ends_and_keeps_them() {
-    // The new log is shorter or longer than the old one, or a snapshot has replaced it.
-    let cases = [(0, 0), (60, 0), (10, 200_000), (60, 20_000)];
+    // The new log is shorter or longer than the old one, or begins with a snapshot before the old one's end.
+    let cases = [(0, 0), (60, 0), (10, 200_000)];
     let cases = [LogLimits::default(), short_log()].map(|limits| cases.map(|it| (limits, it)));
     for (limits, (writes, len)) in cases.concat() {
         let (mut group, old, bank, mut store) = recovered(limits).await;
@@ -230,4 +230,16 @@ async fn nodes_take_snapshots_at_different_entries_within_five_times_their_size(
             "{taken:?}"
         );
     }
+}
+
+/// A known limit: such a snapshot looks like the one that any node gets after a long absence.
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_beyond_the_last_copy_replaces_it() {
+    let (mut group, old, bank, store) = recovered(short_log()).await;
+    for _ in 0..60 {
+        group.until(bank.write(pad(20_000))).await.unwrap();
+    }
+    let returned = restart::<Bank>(&mut group, old, store);
+    group.deaf = None;
+    assert_eq!(group.until(returned.read(Bank::total)).await, Ok(1));
 }

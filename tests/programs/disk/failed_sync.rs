@@ -31,11 +31,12 @@ fn child_process_restarts_after_a_failed_sync() {
         return;
     };
     let root = Path::new(&root);
+    // Only the free blocks are holes, so that the file system itself stays healthy.
     shell(
         root,
         "mkdir backing disk && mount -t tmpfs -o size=96m none backing && truncate -s 64m backing/image
-         mkfs.ext4 -q -b 4096 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0 backing/image
-         mount -o loop backing/image disk && mkdir disk/node",
+         mkfs.ext4 -q -b 4096 backing/image && fallocate -l 64m backing/image
+         mount -o loop backing/image disk && mkdir disk/node && sync -f disk && fstrim disk",
     );
     let (folder, ballast) = (root.join("disk/node"), root.join("backing/ballast"));
     let append = |store: &mut Store, index: u64, len: usize| {

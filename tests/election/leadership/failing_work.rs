@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
-use streamraft::{ManualLeadership, RegisterNode, ReplicaConfig, Term};
+use streamraft::{Config, ManualLeadership, RegisterNode, ReplicaConfig, Term, TinyRaft};
 use support::row::Row;
 use support::traces::listen;
 use tokio::join;
@@ -147,13 +147,8 @@ async fn work_that_can_fail_and_borrows_runs_in_a_task_of_its_own() {
 
 #[tokio::test(start_paused = true)]
 async fn tokens_in_json_are_text_that_sorts_like_their_numbers() {
-    let mut node = streamraft::TinyRaft::new(
-        streamraft::Config::new("a", ["a"])
-            .unwrap()
-            .restore(None)
-            .first_term(9),
-    )
-    .unwrap();
+    let mut node =
+        TinyRaft::new(Config::new("a", ["a"]).unwrap().restore(None).first_term(9)).unwrap();
     tokio::time::advance(Duration::from_secs(1)).await;
     while node.next().now_or_never().is_some() {}
     let (small, manual) = (node.leadership().token().unwrap(), ManualLeadership::new());
@@ -292,4 +287,31 @@ async fn a_node_in_the_task_of_a_failing_share_renews_its_token_before_the_next_
     let _ = timeout(10 * SECOND, futures::future::join(job, node.count())).await;
     let delay = starts.borrow()[1] - starts.borrow()[0] - work - SECOND;
     assert!(delay < SECOND / 100, "{delay:?}");
+}
+
+/// For six minutes, only the preferred node cannot reach the job's database.
+#[tokio::test(start_paused = true)]
+async fn a_preferred_node_returns_soon_after_its_job_has_stopped_failing() {
+    let (network, began) = (streamraft::transport::MemoryNetwork::new(), Instant::now());
+    let outage = Duration::from_secs(10)..Duration::from_secs(370);
+    let views = [1_u64, 2, 3].map(|id| {
+        let config = Config::with_id(id, [1, 2, 3]).unwrap().seed(id);
+        let node = TinyRaft::new(config.leader_priority((id == 1).into())).unwrap();
+        let (view, outage) = (node.leadership(), outage.clone());
+        tokio::spawn(view.try_each(async move |mut term| {
+            while term.tick(Duration::from_secs(1)).await {
+                if id == 1 && outage.contains(&began.elapsed()) {
+                    return Err("cannot reach the database".into());
+                }
+            }
+            Ok(())
+        }));
+        let node = node.over(network.connect(id));
+        tokio::spawn(node.run(pending::<()>()));
+        view
+    });
+    sleep(outage.end).await;
+    assert!(!views[0].is_leader());
+    sleep(Duration::from_secs(60)).await;
+    assert!(views[0].is_leader());
 }

@@ -286,7 +286,7 @@ fn seconds_until_preferred_node_leads(node: &mut One) -> u64 {
 #[test]
 fn an_unfit_leader_excuses_retries_but_not_crashes() {
     for (then, seconds) in [
-        (Then::Retries, 32),
+        (Then::Retries, 1),
         (Then::RetriesUnseen, 32),
         (Then::Crashes, 128),
         (Then::Stays, 1),
@@ -297,9 +297,13 @@ fn an_unfit_leader_excuses_retries_but_not_crashes() {
 }
 
 #[test]
-fn retries_delay_a_preferred_node_unless_its_predecessor_has_failed_too() {
-    for (was_fit, seconds) in [(true, 128), (false, 32)] {
-        let mut node = after_following(was_fit, &[(8, 1, Then::Retries)]);
+fn only_unseen_retries_delay_a_preferred_node_and_less_if_its_predecessor_has_failed_too() {
+    for (was_fit, then, seconds) in [
+        (true, Then::Retries, 1),
+        (true, Then::RetriesUnseen, 128),
+        (false, Then::RetriesUnseen, 32),
+    ] {
+        let mut node = after_following(was_fit, &[(8, 1, then)]);
         assert_eq!(seconds_until_preferred_node_leads(&mut node), seconds);
     }
 }

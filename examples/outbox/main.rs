@@ -3,8 +3,9 @@
 //! No row is lost, but rows can arrive twice or out of order, so the receiver should deduplicate by id. If Postgres can fail over to an
 //! asynchronous standby, put a UUID into the payload instead, because the sequence then goes back, and new rows reuse published ids.
 //!
-//! A row that is refused or locked is retried, and set aside after four attempts: it stays in the table, and is tried once a minute,
-//! with a warning, until you fix or delete it. Any other error counts as an outage, so the job fails and is retried.
+//! A locked row is skipped, and a refused row is retried. If three retries are refused although other rows got through before each, the
+//! row is set aside: it stays in the table, and is tried once a minute, with a warning, until you fix or delete it. Any other error
+//! counts as an outage, so the job fails and is retried.
 //!
 //! `examples/outbox/run` starts three nodes and a temporary Postgres. For a project of your own, copy this file to `src/main.rs`,
 //! and the two SQL files beside `Cargo.toml`. Then run these commands once, with a role that owns the database:
@@ -123,6 +124,7 @@ async fn relay(database: &tokio_postgres::Config, term: Term, cursor: &mut i64) 
 
     // The refusals of this pass over the table, and of the previous one. A row that has vanished is not carried over.
     let (mut refusals, mut previous) = (HashMap::new(), HashMap::<i64, Refusal>::new());
+    let mut delivered = 0;
     // When a handover begins, the current row commits and no new one starts.
     while !term.is_ending() {
         let ids = within(TIMEOUT, ids_after(&client, *cursor)).await;
@@ -134,8 +136,13 @@ async fn relay(database: &tokio_postgres::Config, term: Term, cursor: &mut i64) 
                 earlier => {
                     let tx = within(TIMEOUT, begin(&mut client, token)).await;
                     match send(tx.context("cannot begin a transaction")?, token, id).await {
-                        Ok(()) => continue,
-                        Err(error) if is_refusal(&error) => postpone(id, earlier, &error),
+                        Ok(rows) => {
+                            delivered += rows;
+                            continue;
+                        }
+                        Err(error) if is_refusal(&error) || is_lock(&error) => {
+                            postpone(id, earlier, delivered, &error)
+                        }
                         Err(error) => return Err(error.context(format!("cannot relay row {id}"))),
                     }
                 }
@@ -156,34 +163,57 @@ async fn relay(database: &tokio_postgres::Config, term: Term, cursor: &mut i64) 
 
 struct Refusal {
     attempts: u32,
+    /// The attempts that count against the row.
+    strikes: u32,
+    /// How many rows had got through at the last attempt.
+    delivered: usize,
     retry_at: Instant,
 }
 
-/// Postpones a refused row for 1, 2 and 4 s, and then for a minute at a time.
-fn postpone(id: i64, earlier: Option<Refusal>, error: &anyhow::Error) -> Refusal {
-    let attempts = earlier.map_or(1, |refusal| refusal.attempts + 1);
-    let seconds = if attempts < 4 {
-        tracing::warn!("row {id} will be sent again: {error:#}");
-        1 << (attempts - 1)
+/// Postpones a refused row for 1, 2 and then 4 s, or for a minute once it has three strikes.
+fn postpone(id: i64, earlier: Option<Refusal>, delivered: usize, error: &anyhow::Error) -> Refusal {
+    let (attempts, strikes) = earlier.map_or((1, 0), |it| {
+        // A receiver that refuses everything, as when its quota is used up, says nothing about this row.
+        let is_strike = it.delivered < delivered && !is_lock(error);
+        (it.attempts + 1, it.strikes + u32::from(is_strike))
+    });
+    let seconds = if strikes < 3 {
+        if attempts < 4 || attempts % 15 == 0 {
+            tracing::warn!("row {id} will be sent again: {error:#}");
+        }
+        1 << (attempts - 1).min(2)
     } else {
         tracing::warn!("row {id} is set aside for a minute, so fix or delete it: {error:#}");
         60
     };
     let retry_at = Instant::now() + Duration::from_secs(seconds);
-    Refusal { attempts, retry_at }
+    Refusal {
+        attempts,
+        strikes,
+        delivered,
+        retry_at,
+    }
 }
 
 /// Whether an error is the fault of one row. Add your broker's errors of that kind, such as "message too large".
 fn is_refusal(error: &anyhow::Error) -> bool {
-    // In Postgres, these are invalid data, a constraint, a trigger's exception and a locked row.
-    let prefixes = ["22", "23", "P0", "55P03"];
+    // In Postgres, these are invalid data, a constraint and a trigger's exception.
+    let prefixes = ["22", "23", "P0"];
     let code = error.downcast_ref().and_then(tokio_postgres::Error::code);
     code.is_some_and(|code| prefixes.iter().any(|it| code.code().starts_with(it)))
 }
 
+/// Whether the row was locked after its id was read, or its deletion needs another locked row.
+fn is_lock(error: &anyhow::Error) -> bool {
+    let code = error.downcast_ref().and_then(tokio_postgres::Error::code);
+    code == Some(&SqlState::LOCK_NOT_AVAILABLE)
+}
+
+/// Skips the locked rows, because each attempt at one would delay the rows behind it.
 async fn ids_after(client: &Client, cursor: i64) -> Result<Vec<i64>> {
     let query = format!(
-        "{SERVER_TIMEOUT}; select id from outbox where id > {cursor} order by id limit {PAGE}"
+        "set transaction isolation level read committed; {SERVER_TIMEOUT};
+         select id from outbox where id > {cursor} order by id limit {PAGE} for update skip locked"
     );
     let mut ids = Vec::new();
     for message in client.simple_query(&query).await? {
@@ -205,15 +235,17 @@ async fn begin(client: &mut Client, token: i64) -> Result<Transaction<'_>> {
     Ok(tx)
 }
 
-/// Deletes and publishes a row. The commit comes last, so a failure leaves the row in the table.
-async fn send(tx: Transaction<'_>, token: i64, id: i64) -> Result<()> {
+/// Deletes and publishes a row, and returns 0 if it has vanished. The commit comes last, so a failure leaves the row in the table.
+async fn send(tx: Transaction<'_>, token: i64, id: i64) -> Result<usize> {
     let delete = "delete from outbox where id = $1 returning payload";
-    for row in within(TIMEOUT, tx.query_typed(delete, &[(&id, Type::INT8)])).await? {
+    let rows = within(TIMEOUT, tx.query_typed(delete, &[(&id, Type::INT8)])).await?;
+    for row in &rows {
         let payload: &str = row.try_get(0)?;
         let line = format!("row {id} with token {token}: {payload:?}\n");
         within(SEND_TIMEOUT, publish(line)).await?;
     }
-    within(TIMEOUT, tx.commit()).await
+    within(TIMEOUT, tx.commit()).await?;
+    Ok(rows.len())
 }
 
 /// Replace this function: publish to your broker, and await its acknowledgement.
@@ -242,8 +274,9 @@ fn explain(error: anyhow::Error) -> anyhow::Error {
         Some(&SqlState::UNDEFINED_TABLE | &SqlState::UNDEFINED_FUNCTION) => {
             error.context("run fence.sql and outbox.sql in the database")
         }
-        Some(&SqlState::INSUFFICIENT_PRIVILEGE) => error
-            .context("grant select, insert and update on fence, and select and delete on outbox"),
+        Some(&SqlState::INSUFFICIENT_PRIVILEGE) => error.context(
+            "grant select, insert and update on fence, and select, update and delete on outbox",
+        ),
         _ => error,
     }
 }

@@ -256,7 +256,7 @@ async fn the_errors_of_the_database_name_their_fix() {
 
     // The privileges that the error names are enough.
     let grant =
-        "grant select, insert, update on fence to app; grant select, delete on outbox to app;
+        "grant select, insert, update on fence to app; grant select, update, delete on outbox to app;
                  insert into outbox (payload) values ('hello')";
     database.batch_execute(grant).await.unwrap();
     prints("app", ["row 1 with token", "\"hello\""]);

@@ -17,14 +17,14 @@ use tokio_postgres::Client;
 use super::{connect, install, node};
 use crate::ms;
 
-/// The table as 0.1.13 creates it, and a role with only the privileges that 0.1.13 asks for.
+/// The table as 0.1.13 creates it, and a role with only the privileges that the example asks for.
 /// A delivery fails at its commit if the table `refused` lists the row's payload.
 const SETUP: &str = "
     create table outbox (id bigint generated always as identity primary key, payload text not null);
     create table refused as select 'bad' as payload;
     create role app login;
     grant select, insert, update on fence to app;
-    grant select, delete on outbox, refused to app;
+    grant select, update, delete on outbox, refused to app;
     create function refuse() returns trigger language plpgsql as $$ begin
       if old.payload in (table refused) then raise 'the broker refuses it'; end if;
       return null;
@@ -137,16 +137,61 @@ async fn large_rows_stay_intact_although_the_receiver_is_slow_and_stalls() {
 }
 
 #[tokio::test]
-async fn a_lone_bad_row_is_set_aside() {
+async fn rows_are_set_aside_only_while_other_rows_get_through() {
     let Some(mut relay) = Relay::new().await else {
         return;
     };
     relay.insert(1, "bad").await;
     let node = relay.start(Stdio::null());
-    relay.wait_for("row 1 is set aside for a minute, so fix or delete it");
+    let refusals = || {
+        relay
+            .server
+            .log()
+            .matches("ERROR:  the broker refuses it")
+            .count()
+    };
+    until_async(PATIENCE, async || refusals() >= 4).await;
+    relay.run("delete from refused").await;
+    relay.wait_until_left(0).await;
+    assert!(!node.output().contains("set aside"), "{}", node.output());
+
+    relay.run("insert into refused values ('bad')").await;
+    relay.insert(1, "bad").await;
+    until_async(PATIENCE, async || {
+        relay.insert(1, "good").await;
+        relay.wait_until_left(1).await;
+        node.output().contains("set aside")
+    })
+    .await;
+    relay.wait_for("row 2 is set aside for a minute, so fix or delete it");
     assert!(node.output().contains("the broker refuses it"));
-    relay.insert(1, "good").await;
-    relay.wait_until_left(1).await;
+}
+
+#[tokio::test]
+async fn locked_rows_are_skipped_and_no_lock_counts_against_a_row() {
+    let Some(relay) = Relay::new().await else {
+        return;
+    };
+    relay.insert(100, "locked").await;
+    let child = "insert into outbox (payload) values ('parent');
+        create table child (id bigint references outbox on delete cascade); insert into child values (101)";
+    relay.run(child).await;
+    let blocker = connect(&relay.server).await;
+    let lock = "begin; select from outbox where payload = 'locked' for update; select from child for update";
+    blocker.batch_execute(lock).await.unwrap();
+    let node = relay.start(Stdio::null());
+    until_async(PATIENCE, async || {
+        relay.insert(1, "good").await;
+        relay.wait_until_left(101).await;
+        relay.server.log().matches("due to lock timeout").count() >= 4
+    })
+    .await;
+    drop(blocker);
+    relay.wait_until_left(0).await;
+    let output = node.output();
+    assert!(output.contains("row 101 will be sent again"), "{output}");
+    let is_blamed = output.contains("row 1 will") || output.contains("set aside");
+    assert!(!is_blamed, "{output}");
 }
 
 #[tokio::test]

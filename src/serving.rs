@@ -3,12 +3,15 @@
 pub(crate) mod activation;
 mod directory;
 pub(crate) mod expiry;
+mod overdue;
+mod periodic;
 pub(crate) mod route;
 mod saver;
 mod slot;
 pub(crate) mod stateful;
 
 use std::any::Any;
+use std::sync::Arc;
 
 use crate::leadership::reports::{Extension, Jobs};
 use directory::Directory;
@@ -19,6 +22,8 @@ use expiry::Notices;
 pub(crate) struct Serving {
     pub(crate) directory: Directory,
     pub(crate) notices: Notices,
+    /// Has one clone for each state whose requests wait for an overdue save.
+    pub(crate) held_states: Arc<()>,
 }
 
 impl Extension for Serving {

@@ -1,7 +1,7 @@
 //! Counts each customer's visits in the memory of the replica that owns that customer. Any replica accepts a request.
 //! Start it in three terminals: `ORDERS_REGISTER=file:/tmp/orders cargo run --example routing`.
 //!
-//! The counts are saved only at handovers. They survive Ctrl-C and rolling updates, but a crash loses the visits since the last save.
+//! The counts are saved every 10 s and at handovers. They survive Ctrl-C and rolling updates, but a crash loses the visits since the last save.
 //!
 //! | environment variable | meaning | default |
 //! |---|---|---|
@@ -69,7 +69,7 @@ async fn visit(
     format!("visit {count} with token {}\n", guard.token())
 }
 
-/// Returns the counts, and the job that loads them when a share arrives and saves them before it moves.
+/// Returns the counts, and the job that loads them when a share arrives and saves them periodically and before it moves.
 fn keep_visits(
     shares: &Shares,
     storage: Storage,

@@ -26,6 +26,7 @@ const METRICS: &[(Kind, &str, &str)] = &[
     (Kind::Gauge, "streamraft_shares_free", "On the leader, the shares without an owner."),
     (Kind::Counter, "streamraft_share_moves_total", "How often shares have changed owner while this replica was the leader."),
     (Kind::Histogram, "streamraft_share_free_seconds", "How long a share had no owner."),
+    (Kind::Gauge, "streamraft_states_held", "The states in memory whose requests wait because their saves fail or hang."),
     (Kind::Gauge, "streamraft_log_commit_index", "The last log entry on this node that is committed."),
     (Kind::Gauge, "streamraft_log_applied_index", "The last log entry that this node has applied to its state."),
     (Kind::Gauge, "streamraft_log_lag_entries", "The committed entries that this node has heard of, but not applied yet."),

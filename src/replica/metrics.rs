@@ -48,6 +48,8 @@ impl Reporter {
             .outage_deadline
             .map(|at| at.saturating_duration_since(now()));
         gauge!("streamraft_outage_remaining_seconds", self.labels()).set(left.unwrap_or_default());
+        let held = Arc::strong_count(&self.jobs.serving().held_states) - 1;
+        gauge!("streamraft_states_held", self.labels()).set(held as f64);
         mesh.report_connections(self.election.service());
         self.jobs.report_metrics();
         true

@@ -66,7 +66,8 @@ impl Schedule {
         Self { sources, runner }
     }
 
-    /// Never runs a time twice. The time is recorded in the register before its run begins, so a run that fails or is canceled is lost.
+    /// Never runs a time twice, unless the register [rolls back](crate::guide::schedules#if-the-register-loses-its-value).
+    /// The time is recorded in the register before its run begins, so a run that fails or is canceled is lost.
     pub fn at_most_once(mut self) -> Self {
         self.runner.timetable.policy.is_at_most_once = true;
         self

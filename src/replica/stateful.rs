@@ -26,7 +26,7 @@ impl Shares {
     /// and the job that loads and saves the state. Pass that job to [`Replica::run`](crate::Replica::run), or spawn it.
     ///
     /// `load` runs when a share arrives, and requests wait until it has succeeded. `save` runs when the share is about to move, after
-    /// its last request and before the next owner loads, and when the share's lease is about to run out. Both receive the number of the
+    /// its last request and before the next owner loads, every 10 s while the share is in use, and when the share's lease is about to run out. Both receive the number of the
     /// share and its token. **`save` must be atomic**, because the end of the lease cancels it at any `.await`, and the next owner loads what it has left.
     /// [The guide](crate::guide::state) has an example, and describes what happens if either fails.
     pub fn with_state<S, L, V>(
@@ -64,7 +64,7 @@ impl<S> StatefulShares<S> {
     /// key's share is loaded. A share's job uses [`access`](Self::access) instead.
     ///
     /// # Errors
-    /// Within `timeout`, no owner with an address was known or the state was not loaded, or the replica has stopped.
+    /// Within `timeout`, no owner with an address was known or the state was not available, or the replica has stopped.
     pub fn route<K: AsRef<[u8]>>(
         &self,
         key: K,
@@ -88,7 +88,7 @@ impl<S> StatefulShares<S> {
         state.access(term).await
     }
 
-    /// Also saves each share's state periodically, so that a crash loses less. See [`Stateful::save_every`].
+    /// Sets the interval at which each share's state is saved. See [`Stateful::save_every`].
     pub fn save_every(&self, interval: Duration) {
         for state in self.states.iter() {
             state.save_every(interval);

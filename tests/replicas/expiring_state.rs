@@ -45,6 +45,7 @@ async fn expire(service: &mut Service, first_save: FirstSave) -> (usize, usize) 
                 Ok(())
             },
         );
+        states.save_every(Duration::MAX);
         handle = Some(states);
         replica.run(job, stop)
     });

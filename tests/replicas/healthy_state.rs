@@ -1,4 +1,4 @@
-//! While its lease is renewed in time, a state holds no request and is not saved, whatever the settings and the network.
+//! While its lease is renewed in time, a state holds no request and is saved only periodically, whatever the settings and the network.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,6 +26,7 @@ fn start(service: &Service, saves: &Rc<Cell<u32>>) -> impl AsyncFn() -> bool + u
                 Ok(())
             },
         );
+        state.save_every(Duration::MAX);
         handle = Some(state);
         replica.run(async { tokio::join!(job, share_job) }, stop)
     });

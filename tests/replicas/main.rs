@@ -1,6 +1,7 @@
 //! Whole replicas in this process, the programs of the last release, and the data of all releases.
 //! `tests/programs` runs replicas as processes.
 
+mod cut_runs;
 mod doubtful_settings;
 mod expiring_state;
 mod first_start;
@@ -14,6 +15,7 @@ mod registers;
 mod released_4495dd1;
 mod run_chances;
 mod service;
+mod slow_saves;
 mod stored;
 mod strangers;
 mod streams;

@@ -147,7 +147,7 @@ impl App {
                         app.work(Unit::of_leader(Subject::Job), term.token(), work)
                             .await?;
                         if let Some(state) = &state {
-                            app.count(None, term.token(), state.access(&term).await);
+                            app.count(None, term.token(), app.note_time(state.access(&term).await));
                         }
                     }
                     app.world.ledger.on_job_end();
@@ -200,7 +200,7 @@ impl App {
                     ledger.on_run(app.process.pid, seconds(time), &app.world.plan);
                     // Unlike the jobs, a run holds its guard while it works.
                     let access = OptionFuture::from(state.as_ref().map(|it| it.access(&term)));
-                    let access = access.await;
+                    let access = access.await.map(|it| app.note_time(it));
                     let notice = match app.world.plan.features.runs_heed_notice {
                         true => term.expiring(5 * TICK).left_future(),
                         false => pending().right_future(),
@@ -227,7 +227,11 @@ impl App {
                 let unit = Unit::of_share(Subject::ShareJob, share, keys_of(&own, share));
                 app.work(unit, term.token(), work).await?;
                 if let Some(state) = &state {
-                    app.count(Some(share), term.token(), state.access(&term).await);
+                    app.count(
+                        Some(share),
+                        term.token(),
+                        app.note_time(state.access(&term).await),
+                    );
                 }
             }
             Ok(())
@@ -235,12 +239,16 @@ impl App {
         Some(job.boxed_local())
     }
 
+    fn note_time<T>(&self, access: T) -> (T, Duration) {
+        (access, self.world.ledger.now())
+    }
+
     /// A job adds one to each counter of its state. The ledger then expects these counts at the next load.
     fn count(
         &self,
         share: Option<u32>,
         token: Token,
-        access: Result<StateGuard<Counters>, RouteError>,
+        (access, admitted_at): (Result<StateGuard<Counters>, RouteError>, Duration),
     ) {
         let (World { ledger, plan, .. }, pid) = (&*self.world, self.process.pid);
         match access {
@@ -250,7 +258,7 @@ impl App {
             Ok(guard) => {
                 for (key, count) in guard.state().borrow_mut().iter_mut() {
                     *count += 1;
-                    ledger.on_write((pid, share, token), *key, *count);
+                    ledger.on_write((pid, share, token), *key, *count, admitted_at);
                 }
             }
             Err(error) if plan.is_gentle() => {

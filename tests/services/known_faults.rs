@@ -26,7 +26,7 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     },
     KnownFault {
         situation: "a renewal that hangs at the end of a drain pauses the job until its timeout, although the handover then succeeds",
-        seed: 500_000_422,
+        seed: 3_105_043,
         rule: Quality::PausedLeader,
         times: hangs_after_drain,
     },

@@ -185,6 +185,16 @@ impl Ledger {
         if text.contains("the handover was called off") {
             self.timeline().call_offs.push(self.now());
         }
+        let share = || text.split_once("share=")?.1.split(' ').next()?.parse().ok();
+        if let Some(process) = process.filter(|_| text.contains("so new requests wait")) {
+            let span = Span(self.now(), Duration::MAX);
+            self.timeline().expiries.push((process, share(), span));
+        } else if text.contains("the lease was renewed, so") {
+            let expiries = &mut self.timeline().expiries;
+            let mut own =
+                (expiries.iter_mut()).filter(|it| (Some(it.0), it.1) == (process, share()));
+            own.next_back().expect("a hold").2.1 = self.now();
+        }
     }
 
     pub(crate) fn fail(&self, rule: Safety, text: String) {
@@ -295,8 +305,10 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn on_write(&self, lease: LeaseId, key: Key, count: u64) {
+    pub(crate) fn on_write(&self, lease: LeaseId, key: Key, count: u64, admitted_at: Duration) {
         let write = (count, lease, self.now());
+        let span = Span(admitted_at, self.now());
+        self.timeline().lease(lease, self.now()).writes.push(span);
         self.books().written.entry(key).or_default().push(write);
     }
 

@@ -4,12 +4,19 @@ use std::time::Duration;
 
 use crate::application::SAVE_INTERVAL;
 use crate::ledger::Subject;
-use crate::plan::Plan;
+use crate::plan::{Event, Features, Plan, Target, Work};
 use crate::rules::{Safety, Violation};
-use crate::timeline::{Key, Lease, LeaseId, Outcome, Span, Timeline, ms};
+use crate::scenarios::{QUICK, SECOND, plan};
+use crate::timeline::{Done, Key, Lease, LeaseId, Outcome, Span, Timeline, ms};
 
 /// The longest pause before a failed save is retried.
 const MAX_RETRY_PAUSE: Duration = ms(2_010);
+
+/// How often a used state is saved without `save_every`, and for how long its saves may fail (`state.md`).
+const DEFAULT_INTERVAL: Duration = ms(10_000);
+
+/// A save may take this long, or the drain timeout if that is longer.
+const SAVE_TIME: Duration = ms(20_000);
 
 /// How long before its end a lease is seen to expire: that of the leader, or that of a share.
 pub(crate) fn notice(share: Option<u32>) -> Duration {
@@ -42,6 +49,7 @@ pub(crate) fn check(timeline: &Timeline, plan: &Plan, losses: &[Loss]) -> Vec<Vi
         }
     }
     for (id, lease) in &timeline.leases {
+        found.extend(find_large_loss(timeline, plan, id, lease));
         if plan.features.saves_periodically {
             found.extend(find_missed_save(timeline, id, lease));
         }
@@ -49,7 +57,7 @@ pub(crate) fn check(timeline: &Timeline, plan: &Plan, losses: &[Loss]) -> Vec<Vi
     found
 }
 
-/// A killed or stalled replica loses what it has not saved, which [`find_missed_save`] limits. Any other replica must have tried to
+/// A killed or stalled replica loses what it has not saved, which [`find_large_loss`] limits. Any other replica must have tried to
 /// save the write for as long as it could.
 fn is_excused(timeline: &Timeline, lease: &Lease, loss: &Loss) -> bool {
     let ((process, share, _), end) = (loss.lease, lease.span.1);
@@ -92,6 +100,69 @@ fn is_retrying(lease: &Lease) -> bool {
     last_save.is_some_and(|it| it.outcome != Outcome::Succeeded)
 }
 
+/// Limits what a crash at any moment would lose. Once a change is unsaved, further ones are admitted for at most one interval, plus
+/// the time for which the next save may fail or hang. No plan has so many shares that a save must wait for its turn.
+fn find_large_loss(
+    timeline: &Timeline,
+    plan: &Plan,
+    id: &LeaseId,
+    lease: &Lease,
+) -> Option<Violation> {
+    let interval = match plan.features.saves_periodically {
+        true => SAVE_INTERVAL,
+        false => DEFAULT_INTERVAL,
+    };
+    let admissions = lease.writes.iter().map(|it| it.0);
+    admissions.filter(|at| *at < lease.open().1).find_map(|at| {
+        let mut saves = lease.done(Subject::State).filter(|it| it.span.1 <= at);
+        let mut has_failed = false;
+        let saved = saves.rfind(|it| {
+            has_failed |= it.outcome == Outcome::Failed && it.span.1 < at;
+            it.outcome == Outcome::Succeeded
+        });
+        let saved = saved.map_or(Span::default(), |it| it.span);
+        let first = lease.writes.iter().find(|it| it.1 > saved.0)?.1;
+        let grace = match has_failed {
+            true => DEFAULT_INTERVAL,
+            false => SAVE_TIME.max(timeline.lives[&id.0].drain_timeout),
+        };
+        let since = first.max(saved.1);
+        (since < at && timeline.awake(id.0, Span(since, at)) > interval + grace + ms(10)).then(
+            || {
+                let text = format!(
+                    "{id:?} admitted a change at {at:?}, and had not saved that of {first:?}"
+                );
+                Violation::new(Safety::LargeLoss, text)
+            },
+        )
+    })
+}
+
+/// The times in which requests may wait because the saves of this lease fail or hang.
+pub(crate) fn overdue_times(timeline: &Timeline, id: &LeaseId, lease: &Lease) -> Vec<Span> {
+    let is_success = |it: &Done| it.outcome == Outcome::Succeeded;
+    // If the last state of this share was dropped unsaved, the next one must be saved first.
+    let own = timeline
+        .leases
+        .range(..*id)
+        .filter(|it| (it.0.0, it.0.1) == (id.0, id.1));
+    let last_save = own.flat_map(|it| it.1.done(Subject::State)).next_back();
+    let mut trial = lease
+        .loaded_at()
+        .filter(|_| last_save.is_some_and(|it| !is_success(it)));
+    let saves = Vec::from_iter(lease.done(Subject::State));
+    let times = saves.split_inclusive(|it| is_success(it)).map(|attempts| {
+        let grace = match attempts[0].outcome {
+            Outcome::Failed => DEFAULT_INTERVAL,
+            Outcome::Succeeded | Outcome::CutOff => SAVE_TIME,
+        };
+        let success = attempts.last().filter(|it| is_success(it));
+        let since = trial.take().unwrap_or(attempts[0].span.0 + grace);
+        Span(since, success.map_or(lease.span.1, |it| it.span.1))
+    });
+    times.filter(|it| it.0 < it.1).collect()
+}
+
 /// With `save_every`, each save begins within one interval of the last one, until a handover begins.
 fn find_missed_save(timeline: &Timeline, id: &LeaseId, lease: &Lease) -> Option<Violation> {
     let serving = Span(lease.loaded_at()?, lease.open().1);
@@ -100,4 +171,26 @@ fn find_missed_save(timeline: &Timeline, id: &LeaseId, lease: &Lease) -> Option<
     let pause = pauses.into_iter().find(is_long)?;
     let text = format!("{id:?} saved nothing in {pause:?}");
     Some(Violation::new(Safety::MissedSave, text))
+}
+
+#[test]
+fn a_crash_loses_little_whether_the_saves_work_or_fail_or_hang() {
+    for saves in [Work::Quick, Work::Broken, Work::Hanging] {
+        let features = Features {
+            job: QUICK,
+            leader_requests: QUICK,
+            state: QUICK,
+            saves: Some(saves),
+            jobs_use_state: true,
+            ..Features::default()
+        };
+        let ledger = crate::check(&Plan {
+            seed: 1,
+            ..plan(features, &[(55, Event::Kill(Target::Leader, SECOND))])
+        });
+        let history = ledger.history();
+        assert_eq!(ledger.losses().len(), 1, "{history}");
+        let has_held = history.contains("requests and jobs wait");
+        assert_eq!(has_held, saves != Work::Quick, "{saves:?}\n{history}");
+    }
 }

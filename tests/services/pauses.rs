@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::allowances::{HOLD, Judge, OUTAGE_TOLERANCE, POLL, PROMISE, SETTLING};
 use crate::executor::Pid;
 use crate::ledger::Subject;
-use crate::losses::notice;
+use crate::losses::{notice, overdue_times};
 use crate::plan::{Event, KEYS, Work};
 use crate::register::Outage;
 use crate::rules::{Quality, Safety, Violation};
@@ -114,14 +114,17 @@ impl Judge<'_> {
         ))
     }
 
-    /// A save outside a handover shows that requests were held. The failover of another replica must not cause that for a share.
+    /// The lease of a state runs so low that it is saved only after a fault. The failover of another replica must not cause that for a share.
     fn find_needless_save(
         &self,
         id: &LeaseId,
         lease: &Lease,
         allowed: &[Span],
     ) -> Option<Violation> {
-        let mut saves = lease.done(Subject::State).map(|it| it.span.0);
+        let expiries = (self.timeline.expiries.iter())
+            .filter(|it| (it.0, it.1) == (id.0, id.1) && lease.span.0 <= it.2.0);
+        let saves = lease.done(Subject::State).map(|it| it.span.0);
+        let mut saves = saves.filter(|at| expiries.clone().any(|it| it.2.meets(Span::at(*at))));
         let is_needless = |at: &Duration| {
             let is_near = Span(*at, *at + OUTAGE_NOTICE + notice(id.1));
             let has_reason = id.1.is_none() && self.has_silent_standby(*at)
@@ -245,6 +248,7 @@ impl Judge<'_> {
                     return true;
                 }
                 closed.extend(self.closed_by_own_work(lease));
+                closed.extend(overdue_times(self.timeline, id, lease));
             }
         }
         if !request.has_timed_out {
@@ -308,7 +312,7 @@ impl Judge<'_> {
         loading.into_iter().chain(draining).collect()
     }
 
-    /// A slow scheduled run and slow jobs take up to 1.75 times the drain timeout.
+    /// A slow scheduled run and slow jobs take up to 1.75 times the drain timeout. That timeout restarts after a periodic save.
     fn find_slow_exit(&self) -> Option<Violation> {
         self.timeline.lives.iter().find_map(|(pid, life)| {
             let stop = Span(life.asked_to_stop_at?, life.ended_at?);
@@ -318,6 +322,13 @@ impl Judge<'_> {
             let mut work = features.schedule.into_iter().chain(load);
             let has_slow_runs = features.schedule.is_some() && work.any(|it| it != Work::Quick);
             let drain = life.drain_timeout * if has_slow_runs { 7 } else { 4 } / 4;
+            let leases = (self.timeline.leases.iter()).filter(|(id, _)| id.0 == *pid);
+            let waits = leases.filter_map(|(_, lease)| {
+                let at = lease.drained_at.filter(|_| stop.meets(lease.span))?;
+                let save = lease.done(Subject::State).rfind(|it| it.span.0 < at)?;
+                (save.outcome != Outcome::CutOff).then(|| Span(at, save.span.1).length())
+            });
+            let drain = drain + waits.max().unwrap_or_default();
             let is_slow = self.timeline.awake(*pid, stop) > drain + EXIT;
             is_slow
                 .then(|| Violation::new(Quality::SlowExit, format!("p{pid} stopped in {stop:?}")))

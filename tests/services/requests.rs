@@ -245,7 +245,7 @@ async fn serve(app: &App, router: &Router, request: Request, guard: &Guard) -> A
         None => (Unit::of_leader(Subject::Request), features.leader_requests),
     };
     let (pid, share, ledger) = (app.process.pid, unit.share, &app.world.ledger);
-    let lease = app.process.view(share).lease();
+    let (lease, admitted_at) = (app.process.view(share).lease(), ledger.now());
     let left = lease.map(|end| Instant::from_std(end) - Instant::now());
     if matches!(guard, Guard::State(_)) && left < Some(notice(share) / 2) {
         let text = format!("p{pid} admits {unit:?} with {left:?} left");
@@ -268,7 +268,12 @@ async fn serve(app: &App, router: &Router, request: Request, guard: &Guard) -> A
         let mut counters = guard.state().borrow_mut();
         let count = counters.get_mut(&request.key).expect("the key is loaded");
         *count += 1;
-        ledger.on_write((pid, share, plain.token()), request.key, *count);
+        ledger.on_write(
+            (pid, share, plain.token()),
+            request.key,
+            *count,
+            admitted_at,
+        );
     }
     Answer::Served
 }

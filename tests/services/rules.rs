@@ -11,7 +11,8 @@ pub(crate) enum Safety {
     Token,
     NoLease,
     LostWrite,
-    /// A killed replica may lose what it has not saved, so only this rule limits that loss.
+    /// A killed replica may lose what it has not saved, so only this rule and the next one limit that loss.
+    LargeLoss,
     MissedSave,
     /// A write may be lost if no time was left to save it, so no request may begin that late.
     LateRequest,

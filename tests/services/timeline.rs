@@ -85,6 +85,8 @@ pub(crate) struct Lease {
     pub(crate) work: Vec<Done>,
     /// When its job began.
     pub(crate) starts: Vec<Duration>,
+    /// When each change to its state got its guard, and when it was acknowledged.
+    pub(crate) writes: Vec<Span>,
 }
 
 impl Lease {
@@ -167,6 +169,8 @@ pub(crate) struct Timeline {
     pub(crate) faults: Vec<Fault>,
     /// When a leader has logged that it has called off a handover.
     pub(crate) call_offs: Vec<Duration>,
+    /// When a process has logged that it holds the requests of a share, or of the leader, because the lease is about to end.
+    pub(crate) expiries: Vec<(Pid, Option<u32>, Span)>,
     /// From the first success of everything to the shutdown.
     pub(crate) service: Span,
 }

@@ -140,12 +140,17 @@ impl Log {
         for (&(process, share, _), lease) in &timeline.leases {
             let saves = lease.done(Subject::State).map(|it| it.span);
             for save in saves.filter(|it| timeline.awake(process, *it) > SLOW_SAVE) {
+                // The shares whose saves hang together have one line.
+                let siblings = (timeline.leases.iter())
+                    .filter(|(id, _)| id.0 == process && share.and(id.1).is_some())
+                    .flat_map(|(_, it)| it.done(Subject::State).map(|it| it.span));
+                let first = siblings.filter(|it| it.meets(save)).min().unwrap_or(save);
                 self.owed.push(Owed {
                     rule: Quality::SilentHang,
                     event: format!("p{process} saved in {save:?}"),
                     process: Some(process),
-                    since: save.0,
-                    words: words(&["WARN", "still saving"], share),
+                    since: first.0,
+                    words: words(&["WARN", "still saving"], None),
                 });
             }
         }

@@ -12,7 +12,7 @@ use crate::config::DRAIN_TIMEOUT;
 use crate::leadership::lease::Token;
 use crate::leadership::reports::{Kind, ManualNode};
 use crate::leadership::views::Leadership;
-use crate::runtime::clock::{now, timeout};
+use crate::runtime::clock::now;
 use crate::types::id::NodeId;
 use crate::types::membership::Membership;
 use crate::types::state::{HardState, NodeState, NodeType};
@@ -151,22 +151,25 @@ impl Control {
     async fn drain(&self, limit: Duration) -> bool {
         let view = self.view();
         view.shared.drain.set_timeout(limit);
-        let finished = async {
-            loop {
-                // At each step, because failed work may just have got a new token.
-                let mut state = view.state();
-                let is_news = view.is_leader() && !state.is_draining();
-                state.set_draining(true);
-                if is_news {
-                    self.show(&state);
-                }
-                if self.port.poll(&state, true).end_drain {
-                    return;
-                }
-                sleep(STEP).await;
+        let mut began = now();
+        loop {
+            // At each step, because failed work may just have got a new token.
+            let mut state = view.state();
+            let is_news = view.is_leader() && !state.is_draining();
+            state.set_draining(true);
+            if is_news {
+                self.show(&state);
             }
-        };
-        timeout(limit, finished).await.is_some()
+            if self.port.take_drain_restart() {
+                began = now();
+            }
+            let is_done = self.port.poll(&state, true).end_drain;
+            let left = limit.saturating_sub(now() - began);
+            if is_done || left.is_zero() {
+                return is_done;
+            }
+            sleep(STEP.min(left)).await;
+        }
     }
 }
 

@@ -229,7 +229,7 @@ async fn a_scheduled_run_outlives_a_failed_load_and_has_its_last_change_saved() 
     };
     tokio::join!(keeper, job, script);
     assert!(errors.borrow()[0].contains("`load` has failed"));
-    assert_eq!((runs.get(), database.saves.take()), (1, vec![0, 1]));
+    assert_eq!((runs.get(), database.saves.take()), (1, vec![0, 0, 1]));
 }
 
 #[tokio::test(start_paused = true)]

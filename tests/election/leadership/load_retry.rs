@@ -71,7 +71,7 @@ async fn a_load_that_succeeds_during_the_run_serves_requests_and_keeps_its_token
     })
     .await;
     assert_eq!(history.loads, [(0, 0), (1, 0), (3, 0)]);
-    assert_eq!(history.saves, []);
+    assert_eq!(history.saves, [(13, 0)]);
     assert_eq!(history.finished_runs, [(100, 0), (200, 0)]);
 }
 
@@ -95,7 +95,7 @@ async fn a_job_that_was_refused_the_state_restarts_after_the_run() {
     .await;
     assert_eq!(answers.into_inner(), [false, true]);
     assert_eq!(history.loads, [(0, 0), (1, 0), (200, 1)]);
-    assert_eq!(history.saves, [(200, 0)]);
+    assert_eq!(history.saves, [(200, 0), (210, 1)]);
     assert_eq!(history.finished_runs, [(100, 0), (200, 0)]);
 }
 

@@ -8,6 +8,7 @@ mod gate;
 mod gate_fairness;
 mod job_state;
 mod load_retry;
+mod periodic_saves;
 mod routing;
 mod state;
 mod terms;

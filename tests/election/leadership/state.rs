@@ -132,7 +132,7 @@ async fn periodic_saves_that_fail_keep_the_state_and_its_token() {
         add_after(first, SECOND).await;
         database.failing_saves.set(20);
         counter.save_every(2 * SECOND);
-        sleep(64 * SECOND).await;
+        sleep(57 * SECOND).await;
         assert_eq!(*database.saves.borrow(), [1]);
         let second = guard(&counter).await;
         assert_eq!(second.token(), token);
@@ -143,8 +143,8 @@ async fn periodic_saves_that_fail_keep_the_state_and_its_token() {
     .await;
     assert_eq!(*database.saves.borrow(), [1, 1, 2]);
     // Five lines are about the panics. The last failure gets a line too, because its cause is new.
-    let counts = ["WARN", "refused"].map(|it| log.count(it));
-    assert_eq!(counts, [6, 1], "{:#?}", log.lines());
+    let counts = ["WARN", "refused", "requests and jobs wait"].map(|it| log.count(it));
+    assert_eq!(counts, [7, 1, 1], "{:#?}", log.lines());
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,10 +181,11 @@ async fn a_hanging_save_is_reported_and_neither_cancelled_nor_overlapped() {
         "saving after 10s",
         "saving after 20s",
         "saving after 40s",
+        "requests and jobs wait",
         "was dropped",
     ];
-    assert_eq!(texts.map(|it| log.count(it)), [1; 4], "{:#?}", log.lines());
-    assert_eq!(log.count("WARN"), 4, "{:#?}", log.lines());
+    assert_eq!(texts.map(|it| log.count(it)), [1; 5], "{:#?}", log.lines());
+    assert_eq!(log.count("WARN"), 5, "{:#?}", log.lines());
 }
 
 /// The longest heartbeat interval lets the lease run lowest between two renewals.
@@ -301,7 +302,10 @@ async fn state_that_is_lost_has_a_warning_and_is_never_served_again() {
         let counts = ["dropped without being saved", "WARN"].map(|it| log.count(it));
         let hangs = log.count("still saving");
         assert_eq!(hangs > 0, is_planned, "{:#?}", log.lines());
-        assert_eq!(counts, [1, 1 + hangs], "{:#?}", log.lines());
+        // After a save that hung, the next state is saved before it serves.
+        let holds = log.count("requests and jobs wait");
+        assert_eq!(holds, usize::from(is_planned));
+        assert_eq!(counts, [1, 1 + hangs + holds], "{:#?}", log.lines());
     }
 }
 

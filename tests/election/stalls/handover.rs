@@ -243,6 +243,37 @@ fn a_stalling_leader_tries_another_successor_if_the_first_cannot_save_its_vote()
     assert_eq!(service.await_lease().0, healthy);
 }
 
+/// The figure of `failover.md`. Either the successor crashes, or all peers are out of reach for the time in which it could take over.
+#[test]
+fn a_handover_to_peers_that_fail_pauses_the_job_for_about_five_seconds() {
+    for (count, all_fail) in [(3, false), (5, false), (3, true), (5, true)] {
+        let mut service = peers(count);
+        let (host, _) = service.await_lease();
+        degrade(&mut service, host, FIRST_STALL, 3);
+        service.pause(host, 1_000);
+        while service.holder().is_some() {
+            service.run(1);
+        }
+        let (began, state) = (service.now(), service.0.world().state(&host).unwrap());
+        let successor = *state.transferring_to().unwrap();
+        if all_fail {
+            for id in (1..=count).filter(|it| *it != host) {
+                service.0.isolate(&id);
+            }
+            service.run(5_000);
+            service.0.heal();
+        } else {
+            service.crash(successor);
+        }
+        service.await_lease();
+        let pause = service.now() - began;
+        assert!(
+            (ms(5_000)..ms(6_000)).contains(&pause),
+            "{count}: {pause:?}"
+        );
+    }
+}
+
 #[test]
 fn a_voter_that_has_just_crashed_is_no_spare_vote() {
     let mut service = peers(3);

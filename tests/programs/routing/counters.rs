@@ -1,4 +1,4 @@
-//! The example `routing` as real processes: its counters are saved only at handovers, and no acknowledged visit is lost.
+//! The example `routing` as real processes: its counters are saved at handovers, and no acknowledged visit is lost.
 //!
 //! `STREAMRAFT_ROUNDS` sets the number of rolling updates (2 by default).
 

@@ -51,6 +51,7 @@ impl Server {
                 Ok(())
             },
         );
+        state.save_every(Duration::MAX);
         tokio::spawn(job);
         let routes = Router::new()
             .route("/customers/{name}", handler.clone())

@@ -157,6 +157,7 @@ async fn a_node_and_its_mesh_have_the_names_and_labels_of_a_replica() {
     let mesh = builder(1).report_metrics("1").build().unwrap();
     let mut series = series_of(with_over(node(1, 1), mesh)).await;
     series.insert("streamraft_outage_remaining_seconds{service=\"1\"".to_owned());
+    series.insert("streamraft_states_held{service=\"1\"".to_owned());
     assert_eq!(series, of_replica);
     let released = "is_leader lease_seconds term voters promise_seconds leader_changes_total leaderless_seconds heartbeat_seconds \
         jobs_returned job_failures_total connected_peers refused_connections_total dropped_messages_total";

@@ -1,0 +1,154 @@
+//! A handover loses no part of a scheduled run: it repeats a run whose gate it has cut, and stalls alone cut off no run.
+
+use std::cell::{Cell, RefCell};
+use std::future::pending;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures::channel::mpsc;
+use futures::{StreamExt, stream};
+use streamraft::Term;
+use tokio::time::sleep;
+
+use crate::service::{DATE, Service, secs};
+
+/// A calendar whose first time is 10 s after the beginning of a test.
+fn every(period: u64) -> impl Fn(SystemTime) -> Option<SystemTime> {
+    move |after| {
+        let times = (0..).map(|it| UNIX_EPOCH + secs(DATE + 10 + it * period));
+        times.into_iter().find(|it| *it > after)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Work {
+    /// Sends this many items, one per second.
+    Sends(u32),
+    /// Waits for an item that never comes.
+    Waits,
+    /// Drops its gate after two of many items, and finishes during the handover.
+    DropsGate,
+}
+
+impl Work {
+    async fn run(self, term: Term) {
+        let send = async |_| sleep(secs(1)).await;
+        match self {
+            Self::Sends(items) => term.gate(stream::iter(0..items)).for_each(send).await,
+            Self::Waits => {
+                let silent = stream::once(pending());
+                term.gate(silent).for_each(send).await;
+            }
+            Self::DropsGate => {
+                term.gate(stream::iter(0..99)).take(2).for_each(send).await;
+                sleep(secs(3)).await;
+            }
+        }
+    }
+}
+
+/// The stop arrives during the fourth item.
+#[test]
+fn a_run_is_repeated_if_its_gate_has_ended_before_its_input() {
+    use Work::{DropsGate, Sends, Waits};
+    for (work, expected) in [(Sends(5), 2), (Waits, 2), (Sends(4), 1), (DropsGate, 1)] {
+        Service::run(async |service| {
+            let attempts = Rc::new(Cell::new(0));
+            for _ in 0..2 {
+                let attempts = Rc::clone(&attempts);
+                service.start_with(|mut replica, stop| {
+                    let schedule = replica.schedule("invoices", every(3_600)).unwrap();
+                    let job = schedule.clock(service.clock()).run(async move |_, term| {
+                        attempts.update(|it| it + 1);
+                        work.run(term).await;
+                        Ok(())
+                    });
+                    replica.run(job, stop)
+                });
+            }
+            service.at(13_200).await;
+            service.stop(service.leader());
+            service.at(25_000).await;
+            assert_eq!(attempts.get(), expected, "{work:?}");
+            service.assert_logged("closed its gate before the input ended", expected - 1);
+        });
+    }
+}
+
+/// Each run takes 40 s. With the short period, the runs follow each other, and each one outlasts the last stall.
+#[test]
+fn a_stalling_leader_hands_over_between_two_runs() {
+    for period in [3_600, 30] {
+        Service::run(async |service| {
+            let runs = Rc::new(RefCell::new((0, 0)));
+            let hosts = [(); 2].map(|()| {
+                let (runs, (host, mut stalls)) = (Rc::clone(&runs), mpsc::unbounded());
+                service.start_with(|mut replica, stop| {
+                    let schedule = replica.schedule("payouts", every(period)).unwrap();
+                    let schedule = schedule.clock(service.clock()).at_most_once();
+                    let job = schedule.run(async move |_, _| {
+                        runs.borrow_mut().0 += 1;
+                        sleep(secs(40)).await;
+                        runs.borrow_mut().1 += 1;
+                        Ok(())
+                    });
+                    async move {
+                        let mut replica = pin!(replica.run(job, stop));
+                        loop {
+                            tokio::select! {
+                                biased;
+                                Some(stall) = stalls.next() => sleep(stall).await,
+                                _ = &mut replica => return,
+                            }
+                        }
+                    }
+                });
+                host
+            });
+            service.at(12_000).await;
+            let sick = service.leader();
+            for stall in [300].into_iter().chain([700; 7]) {
+                let stall = Duration::from_millis(stall);
+                hosts[sick].unbounded_send(stall).unwrap();
+                sleep(secs(2)).await;
+            }
+            service.at(49_000).await;
+            assert_eq!(service.leader(), sick);
+            service.assert_logged("the handover is waiting for a scheduled run", 1);
+            service.at(95_000).await;
+            assert_ne!(service.leader(), sick);
+            assert_eq!(*runs.borrow(), if period == 30 { (3, 2) } else { (1, 1) });
+            service.assert_logged("was canceled", 0);
+        });
+    }
+}
+
+#[test]
+fn the_times_in_which_no_replica_had_the_schedule_count_as_missed() {
+    Service::run(async |service| {
+        let runs = Rc::new(Cell::new(0));
+        let start = || {
+            let runs = Rc::clone(&runs);
+            service.start_with(|mut replica, stop| {
+                let schedule = replica.schedule("report", every(5)).unwrap();
+                let schedule = schedule.clock(service.clock()).run_each_missed(secs(60));
+                let job = schedule.run(async move |_, _| {
+                    runs.update(|it| it + 1);
+                    Ok(())
+                });
+                replica.run(job, stop)
+            });
+        };
+        start();
+        service.at(11_000).await;
+        service.start();
+        service.stop(0);
+        service.at(26_000).await;
+        assert_eq!((service.leader(), runs.get()), (1, 1));
+        start();
+        service.stop(1);
+        service.at(29_900).await;
+        assert_eq!(runs.get(), 4);
+    });
+}

@@ -1,0 +1,151 @@
+//! A clean stop loses no change, although it must wait for a slow periodic save. A metric shows the states whose saves are overdue.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use metrics_exporter_prometheus::PrometheusBuilder;
+use streamraft::{StateRoute, Stateful};
+use tokio::time::sleep;
+
+use crate::service::{Service, secs};
+
+/// The sum of all counters, and the number of saves that have begun.
+#[derive(Default)]
+struct Database {
+    sum: Cell<u32>,
+    saves: Cell<u32>,
+    save_time: Duration,
+}
+
+/// A counter, and the part of it that is saved.
+type Counter = (Cell<u32>, Cell<u32>);
+
+impl Database {
+    fn new(save_time: Duration) -> Rc<Self> {
+        Rc::new(Self {
+            save_time,
+            ..Self::default()
+        })
+    }
+
+    async fn save(&self, (count, saved): &Counter) {
+        let count = count.get();
+        self.saves.update(|it| it + 1);
+        sleep(self.save_time).await;
+        self.sum.update(|it| it + count - saved.replace(count));
+    }
+}
+
+/// Starts a replica, and returns the states of two shares and of the leader.
+fn start(service: &Service, database: &Rc<Database>) -> Vec<Stateful<Counter>> {
+    let (first, second, mut states) = (Rc::clone(database), Rc::clone(database), Vec::new());
+    service.start_with(|mut replica, stop| {
+        let (shares, share_job) = replica.shares(2).unwrap().with_state(
+            async |_, _| Ok(Counter::default()),
+            async move |_, _, it| {
+                first.save(it).await;
+                Ok(())
+            },
+        );
+        let (leader, job) = replica.leadership().with_state(
+            async |_| Ok(Counter::default()),
+            async move |_, it| {
+                second.save(it).await;
+                Ok(())
+            },
+        );
+        states.extend([shares.get(0).unwrap(), shares.get(1).unwrap(), &leader].map(Clone::clone));
+        replica.run(async { tokio::join!(job, share_job) }, stop)
+    });
+    states
+}
+
+/// Adds one to each of these states that its replica owns, and returns their number.
+async fn add(states: &[Stateful<Counter>]) -> u32 {
+    let mut changes = 0;
+    for state in states {
+        if let Ok(StateRoute::Here(guard)) = state.route(Duration::ZERO).await {
+            guard.state().0.update(|it| it + 1);
+            changes += 1;
+        }
+    }
+    changes
+}
+
+#[test]
+fn a_stop_at_the_beginning_of_a_slow_periodic_save_loses_nothing() {
+    let (shares, leader) = (0..2, 2..3);
+    for (replicas, owner, used, stopped) in [
+        (1, 0, &shares, 0..1),
+        (1, 0, &leader, 0..1),
+        (2, 0, &shares, 0..1),
+        (2, 0, &leader, 0..1),
+        (2, 1, &shares, 1..2),
+        // Only the stopping leader can renew the lease of its follower's share.
+        (2, 1, &shares, 0..2),
+    ] {
+        Service::run(async |service| {
+            let (database, mut states) = (Database::new(secs(15)), Vec::new());
+            for _ in 0..replicas {
+                states.push(start(service, &database));
+                sleep(secs(3)).await;
+            }
+            // The follower's share moves after its save.
+            sleep(secs(17 * (replicas - 1))).await;
+            let states = &states[owner][used.clone()];
+            let mut changes = add(states).await;
+            database.saves.set(0);
+            while database.saves.get() == 0 {
+                assert_ne!(changes, 0);
+                sleep(secs(1)).await;
+            }
+            changes += add(states).await;
+            stopped.clone().for_each(|it| service.stop(it));
+            sleep(secs(32)).await;
+            let lines = service.log.lines();
+            assert_eq!(
+                database.sum.get(),
+                changes,
+                "{replicas} {used:?} {stopped:?} {lines:#?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn the_retry_of_a_job_at_the_beginning_of_a_slow_periodic_save_loses_nothing() {
+    Service::run(async |service| {
+        let database = Database::new(secs(15));
+        let leader = &start(service, &database)[2..];
+        let job = leader[0].leadership().try_each(async |_| {
+            sleep(secs(12)).await;
+            assert_eq!((add(leader).await, database.saves.get()), (1, 1));
+            Err("refused".into())
+        });
+        let requests = async {
+            sleep(secs(5)).await;
+            assert_eq!(add(leader).await, 1);
+            sleep(secs(40)).await;
+        };
+        tokio::select! { () = job => {}, () = requests => {} }
+        assert_eq!(database.sum.get(), 2);
+    });
+}
+
+#[test]
+fn a_metric_counts_the_states_that_hold_their_requests() {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    let _recording = metrics::set_default_local_recorder(&recorder);
+    Service::run(async |service| {
+        let states = start(service, &Database::new(secs(35)));
+        sleep(secs(3)).await;
+        assert_eq!(add(&states).await, 3);
+        for (millis, count) in [(20_000, 0), (35_000, 3), (50_000, 0)] {
+            service.at(millis).await;
+            let line = format!("streamraft_states_held{{service=\"orders\"}} {count}\n");
+            let text = recorder.handle().render();
+            assert!(text.contains(&line), "{line}{text}");
+        }
+    });
+}

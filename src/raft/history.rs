@@ -99,8 +99,14 @@ impl FromStr for Mismatch {
 
 /// What the leader tells one member about the current comparison. It travels in the commit index of a question, which 0.1.14 sets to 0
 /// and ignores.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Verdict(pub(super) u64);
+
+impl Default for Verdict {
+    fn default() -> Self {
+        Self::new(Finding::Pending, 0, false)
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
@@ -113,6 +119,9 @@ pub(super) enum Finding {
 }
 
 impl Verdict {
+    /// The leader judges nobody, because it runs 0.1.14 or its comparisons are disabled.
+    pub(super) const NEVER: Self = Self(0);
+
     const FINDING: u64 = 0b011;
     const BINDS: u64 = 0b100;
     const HASH: u64 = !0b111;
@@ -123,7 +132,7 @@ impl Verdict {
         Self(hash & Self::HASH | binds | finding as u64)
     }
 
-    fn is(self, finding: Finding) -> bool {
+    pub(super) fn is(self, finding: Finding) -> bool {
         self.0 & Self::FINDING == finding as u64
     }
 

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::client::Client;
 use super::feed::Feeder;
-use super::history::{Digest, History, Standing};
+use super::history::{Digest, Finding, History, Standing, Verdict};
 use super::replication::{MachineView, Replication, Survey};
 use super::session::Sessions;
 #[cfg(feature = "serde")]
@@ -108,6 +108,8 @@ pub(super) struct Surveyor<I> {
     /// The entry for which the state machine was asked for a digest, or 0 while the leader wants none.
     requested: u64,
     pub(super) history: History,
+    /// This run has been judged. Until then, its standing can be that of another release.
+    is_judged: bool,
 }
 
 impl<I: Id> Surveyor<I> {
@@ -121,6 +123,7 @@ impl<I: Id> Surveyor<I> {
             newest,
             requested: 0,
             history: History::default(),
+            is_judged: false,
         }
     }
 
@@ -152,13 +155,15 @@ impl<I: Id> Surveyor<I> {
             digest: digest.as_ref(),
         };
         let must_wait = self.survey.update(now, log, &machine);
-        let index = self.survey.compared();
+        let (index, verdict) = (self.survey.compared(), self.survey.verdict());
         if let Some(digest) = machine.digest.filter(|it| it.index == index) {
             let awaits_rules = machine.newest > machine.in_force;
-            (self.history).judge(digest, self.survey.verdict(), awaits_rules);
+            self.history.judge(digest, verdict, awaits_rules);
+            self.is_judged |= verdict.is(Finding::Majority) || verdict.is(Finding::Split);
         }
-        // No comparison would ever clear a node that is left alone.
-        if !machine.compares || log.state().voters().len() <= 1 {
+        // No comparison would ever clear a node that is left alone, or that was restarted under a leader that judges nobody.
+        let is_stranded = verdict == Verdict::NEVER && !self.is_judged;
+        if !machine.compares || log.state().voters().len() <= 1 || is_stranded {
             self.history.standing = Standing::Trusted;
         }
         let is_doubted = self.history.standing != Standing::Trusted;

@@ -2,7 +2,7 @@
 //!
 //! A member of a cluster stores a checkpoint. It must not store a snapshot, because the replay is the only test of a new release
 //! against real commands: untested, that release would go on to apply new commands differently from its peers. A single node has no
-//! peers, so it stores a snapshot, which leaves nothing to replay.
+//! peers, so it stores a snapshot, which leaves nothing to replay, unless it has only replayed commands.
 //!
 //! The step begins after the handover, and never makes the stop fail.
 

@@ -29,8 +29,8 @@ impl ReplayCheck {
             Ok(digest) if !digest.reaches(self.checkpoint) => Err(format!(
                 "this release replays the log to another state at entry {entry} than this node had before its restart. Nothing is \
                  lost: start the release that ran before. To change `apply`, raise `RULES`, and keep the old behavior for the old \
-                 rules. If this release's state is the right one, as after renaming a field or when you roll back a faulty `apply`, \
-                 {way_out}"
+                 rules. To rename a field, keep its stored name with `#[serde(rename)]`. If this release's state is the right one, as \
+                 when you roll back a faulty `apply`, or after you have renamed a field and raised `RULES`, {way_out}"
             )),
             Ok(_) => Ok(()),
             Err(reason) => {

@@ -7,7 +7,7 @@ mod verdicts;
 
 use serde::{Deserialize, Serialize};
 use streamraft::ReplicaConfig;
-use streamraft::raft::{LogLimits, LogStore, Raft};
+use streamraft::raft::{LogLimits, LogStore, Raft, SavedCommit};
 use streamraft::replicated::{Replicated, ReplicatedHandle, RequestError, StateMachine};
 use support::folder::Folder;
 use tokio::sync::oneshot;
@@ -128,14 +128,14 @@ async fn new_rules_wait_for_the_check_so_that_a_refused_release_can_be_rolled_ba
     assert_eq!(group.until(back.read(Lenient::count)).await, Ok(20));
 }
 
+fn start_alone<T: StateMachine>(group: &mut Group, store: Troubled) -> ReplicatedHandle<T> {
+    let node = Raft::new(config(1, 1), LogLimits::default(), store).unwrap();
+    group.nodes.insert(1, node);
+    super::start(group, 1)
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_single_node_keeps_its_records_under_a_changed_apply() {
-    fn start_alone<T: StateMachine>(group: &mut Group, store: Troubled) -> ReplicatedHandle<T> {
-        let node = Raft::new(config(1, 1), LogLimits::default(), store).unwrap();
-        group.nodes.insert(1, node);
-        super::start(group, 1)
-    }
-
     for is_clean in [true, false] {
         let mut group = Group::default();
         let orders = start_alone::<Lenient>(&mut group, Troubled::default());
@@ -148,6 +148,29 @@ async fn a_single_node_keeps_its_records_under_a_changed_apply() {
         };
         let strict = start_alone::<Strict>(&mut group, store);
         assert_eq!(group.until(strict.read(Strict::count)).await, Ok(20));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_node_that_has_only_replayed_can_still_be_rolled_back() {
+    for is_clean in [true, false] {
+        let mut group = Group::default();
+        let orders = start_alone::<Lenient>(&mut group, Troubled::default());
+        order(&mut group, &orders).await;
+        let store = crash(&mut group, 1);
+        let strict = start_alone::<Strict>(&mut group, store);
+        assert_eq!(group.until(strict.read(Strict::count)).await, Ok(10));
+        group.run(ms(12_000)).await;
+        let store = if is_clean {
+            // Like 0.1.14, or an operator who accepts the mismatch, the rollback ignores the digest of the stop.
+            let mut store = stop(&mut group, 1).await;
+            store.save_commit(SavedCommit::default());
+            store
+        } else {
+            crash(&mut group, 1)
+        };
+        let back = start_alone::<Lenient>(&mut group, store);
+        assert_eq!(group.until(back.read(Lenient::count)).await, Ok(20));
     }
 }
 

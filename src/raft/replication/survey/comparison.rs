@@ -32,6 +32,8 @@ pub(super) struct Comparison<I> {
     next: Option<Instant>,
     /// How long to wait for the leader's digest.
     patience: Duration,
+    /// The leader's comparisons are enabled.
+    is_enabled: bool,
     own: Option<Digest>,
     /// A question has named the leader's hash, so a member whose state is equal could answer with it.
     has_offered: bool,
@@ -55,6 +57,7 @@ impl<I: Id> Comparison<I> {
             began: now,
             next: now.checked_add(PAUSE),
             patience: PATIENCE,
+            is_enabled: true,
             own: None,
             has_offered: false,
             digests: BTreeMap::new(),
@@ -76,6 +79,7 @@ impl<I: Id> Comparison<I> {
 
     /// Waits for the leader's own digest, and measures its cost.
     pub(super) fn watch(&mut self, now: Instant, me: &I, machine: &MachineView<'_>) {
+        self.is_enabled = machine.compares;
         if self.next.is_some() {
             return;
         }
@@ -142,6 +146,9 @@ impl<I: Id> Comparison<I> {
 
     /// Call it after [`end_round`](Self::end_round).
     pub(super) fn verdict_for(&self, id: &I) -> Verdict {
+        if !self.is_enabled {
+            return Verdict::NEVER;
+        }
         let Some(own) = &self.own else {
             return Verdict::default();
         };

@@ -86,3 +86,27 @@ async fn while_new_rules_wait_a_replica_that_differs_serves_but_stores_nothing_t
     let back = restart::<Lenient>(&mut group, id, store);
     assert_eq!(group.until(back.read(Lenient::count)).await, Ok(12_020));
 }
+
+#[tokio::test(start_paused = true)]
+async fn under_a_leader_that_judges_nobody_a_restart_clears_a_replica() {
+    let (mut group, [first, id, third], [a, _, c]) = three::<Lenient>(short_log()).await;
+    let wrong = start::<Strict>(&mut group, id);
+    order(&mut group, &a).await;
+    group.run(ms(7_000)).await;
+    for peer in [first, third] {
+        group
+            .nodes
+            .get_mut(&peer)
+            .unwrap()
+            .client()
+            .compare_states(false);
+    }
+    group.run(ms(7_000)).await;
+    assert_serves_nothing(&mut group, &wrong).await;
+
+    let store = stop(&mut group, id).await;
+    let back = restart::<Lenient>(&mut group, id, store);
+    group.until(c.write(50)).await.unwrap();
+    group.run(ms(2_000)).await;
+    assert_eq!(group.until(back.read(Lenient::count)).await, Ok(21));
+}

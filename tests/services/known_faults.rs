@@ -1,4 +1,4 @@
-//! The faults of the library that are known and not fixed. Unlike an allowance, an entry is counted, and must go once its seed passes.
+//! The faults of the library that are known and not fixed. Unlike an allowance, an entry is counted, and must go once its plan passes.
 
 use crate::allowances::Judge;
 use crate::plan::{Event, Plan};
@@ -9,7 +9,7 @@ use crate::world::World;
 
 pub(crate) struct KnownFault {
     pub(crate) situation: &'static str,
-    /// A seed of [`Plan::random`] that shows the fault.
+    /// A seed whose [plan](Plan::random) shows the fault.
     pub(crate) seed: u64,
     /// The type keeps faults of safety off the list.
     rule: Quality,
@@ -108,15 +108,23 @@ impl KnownFault {
 
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
-fn the_seed_of_each_known_fault_shows_that_fault_and_no_other() {
+fn the_plan_of_each_known_fault_shows_that_fault_and_no_other() {
     for fault in KNOWN_FAULTS {
-        let (plan, seed) = (Plan::random(fault.seed), fault.seed);
-        let ledger = World::run(plan.clone());
-        let tally = Tally::of(&plan, &ledger);
-        assert!(tally.is_clean(), "{}\n{tally}", ledger.history());
+        let seed = fault.seed;
+        // A change of the library can shift the world's random delays, and a fault that is a race then needs other ones.
+        let shows_fault = |delays| {
+            let plan = Plan {
+                seed: delays,
+                ..Plan::random(seed)
+            };
+            let ledger = World::run(plan.clone());
+            let tally = Tally::of(&plan, &ledger);
+            assert!(tally.is_clean(), "{}\n{tally}", ledger.history());
+            tally.matches_of(fault) == 1
+        };
         assert!(
-            tally.matches_of(fault) == 1,
-            "seed {seed} no longer shows its fault: remove the entry if the fault is fixed, or choose another seed"
+            (seed..seed + 30).any(shows_fault),
+            "the plan of seed {seed} no longer shows its fault: remove the entry if the fault is fixed, or choose another seed"
         );
     }
 }

@@ -51,13 +51,18 @@ fn child_process_restarts_after_a_failed_sync() {
     drop(store);
     fs::remove_file(ballast).unwrap();
 
-    let mut store = Store::open(&folder);
-    let next = store.log.recovered().last + 1;
-    append(&mut store, next, 20_000).unwrap();
-    drop(store);
+    let mut acknowledged = 1;
+    match Store::open_when_free(&folder) {
+        Ok(mut store) => {
+            acknowledged = store.log.recovered().last + 1;
+            append(&mut store, acknowledged, 20_000).unwrap();
+        }
+        // Some kernels refuse to read such a page.
+        Err(error) => assert!(error.to_string().contains("check the disk"), "{error}"),
+    }
     // This empties the cache, as a reboot does.
     shell(root, "umount disk && mount -o loop backing/image disk");
-    assert_eq!(Store::open(&folder).log.recovered().last, next);
+    assert_eq!(Store::open(&folder).log.recovered().last, acknowledged);
     eprintln!("done");
 }
 

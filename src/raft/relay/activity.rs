@@ -129,7 +129,7 @@ impl Activity {
         } else if awaited.flatten().is_some_and(|index| index <= self.commit) {
             "this node's state machine applies commands more slowly than the cluster commits them"
         } else if self.unflushed_since.is_some_and(is_overdue) {
-            "this node cannot write its log: its disk is full or stalled, or the process has too many open files"
+            "this node cannot write its log: its disk is full or stalled, its files were deleted, or the process has too many open files"
         } else if self.has_new_disk && self.has_remote_leader {
             "this node has a new disk, and can only rejoin once a majority of the voters is up to date without it: check the other voters"
         } else if awaited.is_some() && self.has_remote_leader {

@@ -49,7 +49,9 @@ pub(in crate::replicated) struct Acceptance {
 }
 
 impl Acceptance {
-    pub(in crate::replicated) fn new(config: &ReplicaConfig) -> Result<Self, ReplicaError> {
+    /// Takes the setting out of `config`, because the election would warn that it ignores it.
+    pub(in crate::replicated) fn take(config: &mut ReplicaConfig) -> Result<Self, ReplicaError> {
+        let text = config.accept_mismatch.take().unwrap_or_default();
         let parse = |entry: String| {
             entry.parse().map_err(|()| {
                 let problem = format!(
@@ -58,7 +60,7 @@ impl Acceptance {
                 invalid_setting(config.name(FIELD), problem)
             })
         };
-        let entries = entries(config.accept_mismatch.as_deref().unwrap_or_default());
+        let entries = entries(&text);
         Ok(Self {
             accepted: entries.into_iter().map(parse).collect::<Result<_, _>>()?,
             config: config.clone(),

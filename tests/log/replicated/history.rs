@@ -10,7 +10,9 @@ use streamraft::ReplicaConfig;
 use streamraft::raft::{LogLimits, LogStore, Raft, SavedCommit};
 use streamraft::replicated::{Replicated, ReplicatedHandle, RequestError, StateMachine};
 use support::folder::Folder;
+use support::traces::listen;
 use tokio::sync::oneshot;
+use tracing::Level;
 
 use super::nodes::{PATIENCE, alone, cluster};
 use super::{restart, short_log, three};
@@ -220,7 +222,12 @@ async fn the_value_in_a_refusal_accepts_that_mismatch_and_no_other() {
     let accepting = a
         .clone()
         .accept_mismatch(format!(" '{}'\r\n", value.to_uppercase()));
+    let (log, _guard) = listen(Level::WARN);
     assert_eq!(count::<10>(accepting.clone()).await, Ok(10));
+    assert_eq!(
+        (log.count("without a check"), log.count("is ignored")),
+        (1, 0)
+    );
     assert_eq!(count::<10>(a.clone()).await, Ok(10));
 
     let both = value_in(count::<15>(accepting).await.unwrap_err());

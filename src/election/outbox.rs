@@ -126,7 +126,7 @@ impl<I: Id> Election<I> {
                 Reply::Heartbeat { sent_micros } => MessageKind::HeartbeatResponse {
                     round: sent_micros,
                     position: self.position,
-                    priority: self.campaign_priority(),
+                    priority: self.fit_priority(),
                 },
                 Reply::PreVote { round, granted } => self.answer_candidate(Some(round), granted),
                 Reply::Vote { granted } => self.answer_candidate(None, granted),

@@ -27,8 +27,13 @@ fn the_help_has_examples_exit_codes_and_every_setting_of_a_replica() {
     });
     assert!(config.is_ok());
     let (_, help) = shell.run("$S run --help");
-    // The command has no replicated state to recover.
-    for field in asked.take().iter().filter(|it| *it != "recover_from") {
+    // The command has no replicated state.
+    let of_state = ["recover_from", "accept_mismatch"];
+    for field in asked
+        .take()
+        .iter()
+        .filter(|it| !of_state.contains(&it.as_str()))
+    {
         let option = format!("--{}", field.replace('_', "-")).replace("--cluster", "--name");
         assert!(
             help.contains(&option),

@@ -154,7 +154,10 @@ fn one_pod_of_the_bank_passes_the_probes_of_its_manifest_without_a_warning() {
             };
         }
     }
+    let permission = words_after(&manifest, "bank-founding --from-literal=").next();
+    let (permission, _) = permission.unwrap().split_once('=').unwrap();
     command.envs([
+        (permission, "always"),
         ("BANK_PEERS", "bank-0.bank:7000"),
         ("BANK_ID", "bank-0"),
         ("BANK_LISTEN", "127.0.0.1:0"),

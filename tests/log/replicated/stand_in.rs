@@ -106,15 +106,15 @@ async fn a_cluster_is_recovered_from_a_survivor_that_may_not_lead() {
         .unwrap();
     survivor.stop().await;
 
+    // A recovery waits while the silent nodes could be a majority.
+    let second = Running::start(&b.can_lead(false));
     let survivor = Running::start(&c.recover_from(position));
     until_async(PATIENCE, async || log.count("this node is standing in") > 0).await;
     log.take();
-    until_async(PATIENCE, async || {
-        log.count("this node is the only voter") > 0
-    })
-    .await;
+    // That advice would be logged after 5 s.
+    tokio::time::sleep(crate::ms(7_000)).await;
     assert_eq!(log.count(prefix), 0, "no advice to recover again");
-    let [first, second] = [&a, &b].map(Running::start);
+    let first = Running::start(&a);
     assert_eq!(first.bank.write(deposit(1)).await, Ok(8));
     stop_all([first, second, survivor]).await;
 }

@@ -69,7 +69,10 @@ pub(crate) struct Checkpoint {
 /// Names a checkpoint for an operator: `INDEX-HASH`. The hash that a replay arrives at is not part of the name, because it changes at
 /// each start if `apply` reads the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "replicated"), allow(dead_code))]
+#[cfg_attr(
+    not(any(test, feature = "replicated")),
+    expect(dead_code, reason = "only `Replicated` checks a replay")
+)]
 pub(crate) struct Mismatch(u64, u64);
 
 impl From<Checkpoint> for Mismatch {

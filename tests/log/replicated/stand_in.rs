@@ -112,7 +112,7 @@ async fn a_cluster_is_recovered_from_a_survivor_that_may_not_lead() {
     until_async(PATIENCE, async || log.count("this node is standing in") > 0).await;
     log.take();
     // That advice would be logged after 5 s.
-    tokio::time::sleep(crate::ms(7_000)).await;
+    tokio::time::sleep(ms(7_000)).await;
     assert_eq!(log.count(prefix), 0, "no advice to recover again");
     let first = Running::start(&a);
     assert_eq!(first.bank.write(deposit(1)).await, Ok(8));

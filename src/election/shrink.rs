@@ -19,7 +19,8 @@ impl<I: Id> Election<I> {
     /// A refused request must not wait: it could take effect after an unrelated removal, or after a rollback to an earlier release.
     #[cold]
     fn judge_edited_list(&mut self) {
-        let has_log = self.position.index > 0;
+        // A node on a new disk can know its cluster before it has an entry.
+        let has_log = self.position.index > 0 || self.settings.may_found.is_some();
         let request = self.state.hard_state.request();
         let Some(request) =
             request.filter(|it| has_log && removes_most_voters(self.membership(), &it.nodes))

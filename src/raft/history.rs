@@ -100,8 +100,8 @@ impl FromStr for Mismatch {
     }
 }
 
-/// What the leader tells one member about the current comparison. It travels in the commit index of a question, which 0.1.14 sets to 0
-/// and ignores.
+/// The result of the current comparison for one member. The leader sends it in the commit index of a question, a field that 0.1.14
+/// sets to 0 and ignores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Verdict(pub(super) u64);
 
@@ -145,7 +145,7 @@ impl Verdict {
     }
 }
 
-/// What the comparisons have found out about this node's state.
+/// Whether this node's state is trusted, according to past comparisons.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Standing {
     #[default]
@@ -156,7 +156,7 @@ pub(crate) enum Standing {
     Outvoted,
 }
 
-/// What a node remembers about its state across a restart.
+/// The checkpoint and the standing, which persist across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct History {
     pub(crate) checkpoint: Option<Checkpoint>,

@@ -51,7 +51,7 @@ pub(in crate::raft) struct Survey<I> {
     question: Option<(I, LogHeader)>,
     /// The entry after which the states are compared, or 0.
     compared: u64,
-    /// What the leader has last said about this node in that comparison.
+    /// The leader's latest verdict on this node in that comparison.
     verdict: Verdict,
     /// At most one message per member.
     outbox: Vec<(I, RaftMessage<I>)>,

@@ -135,7 +135,7 @@ impl<I: Id> Comparison<I> {
         (self.is_split, self.is_mixed) = (false, false);
     }
 
-    /// The same hash for all states that equal the leader's.
+    /// Maps each hash of the leader's state to its fingerprint, and leaves other hashes unchanged.
     fn normalized(&self, hash: u64) -> u64 {
         let own = self
             .own

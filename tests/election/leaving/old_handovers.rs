@@ -297,9 +297,10 @@ fn an_unfit_leader_excuses_retries_but_not_crashes() {
 }
 
 #[test]
-fn only_unseen_retries_delay_a_preferred_node_and_less_if_its_predecessor_has_failed_too() {
+fn retries_delay_a_preferred_node_only_if_they_are_unseen_or_its_predecessor_has_failed_too() {
     for (was_fit, then, seconds) in [
         (true, Then::Retries, 1),
+        (false, Then::Retries, 32),
         (true, Then::RetriesUnseen, 128),
         (false, Then::RetriesUnseen, 32),
     ] {

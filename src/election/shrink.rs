@@ -20,7 +20,7 @@ impl<I: Id> Election<I> {
     #[cold]
     fn judge_edited_list(&mut self) {
         // A node on a new disk can know its cluster before it has an entry.
-        let has_log = self.position.index > 0 || self.settings.may_found.is_some();
+        let has_log = self.position.index > 0 || self.settings.has_log;
         let request = self.state.hard_state.request();
         let Some(request) =
             request.filter(|it| has_log && removes_most_voters(self.membership(), &it.nodes))

@@ -49,11 +49,11 @@ enum Need {
 }
 
 impl<I: Id> Election<I> {
-    /// Allows this node to [stand in](Self::stands_in). The log above it must refuse requests meanwhile.
+    /// Notes that a log builds on this election. The log must refuse requests while this node [stands in](Self::stands_in).
     #[cfg(feature = "raft")]
-    pub(crate) fn allow_stand_in(&mut self) {
+    pub(crate) fn attach_log(&mut self) {
         let settings = std::sync::Arc::make_mut(&mut self.settings);
-        settings.can_stand_in = !settings.can_lead;
+        (settings.has_log, settings.can_stand_in) = (true, !settings.can_lead);
     }
 
     /// Whether this node was elected only to pass on its log.

@@ -128,6 +128,20 @@ fn a_new_disk_gets_its_log_and_vote_while_listed_nodes_have_not_started() {
     assert_eq!(nodes.leader().state().waiting_for(), [4, 5]);
 }
 
+#[test]
+fn a_truncated_list_evicts_nobody_although_its_node_has_no_entry_yet() {
+    let mut nodes = Nodes::new(&[3, 3, 3]);
+    nodes.run(300, |it| is_log_for(2, it));
+    assert_eq!((nodes.leader().commit(), nodes.all[&2].0.commit()), (1, 0));
+    let (node, store) = nodes.all.get_mut(&2).unwrap();
+    let config = Config::with_id(2, [2]).unwrap();
+    *node = Replication::new(config, LogLimits::default(), store.recovered(), nodes.now).unwrap();
+    nodes.run(50, |it| is_log_for(2, it));
+    nodes.run(300, |_| false);
+    let state = nodes.leader().state();
+    assert_eq!([state.target(), state.voters()], [[1, 2, 3]; 2]);
+}
+
 /// The log allows a step for the demotion of node 2. The answer from its old disk cancels the demotion, and completes the quorum that the
 /// next step needs.
 #[test]

@@ -31,9 +31,9 @@ fn a_peer_that_never_reads_cannot_fill_memory_or_block_others() {
             });
         })
     };
-    // Sends more than the sockets can buffer.
-    talk(&mut net, 100);
-    let more = talk(&mut net, 100);
+    // Sends several times what the sockets can buffer, so that the mesh's own buffer has its final size before the measurement.
+    talk(&mut net, 400);
+    let more = talk(&mut net, 400);
     assert!(
         more.bytes_max < 100_000 && more.bytes_current < 10_000,
         "{more:?}"

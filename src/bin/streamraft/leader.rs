@@ -1,5 +1,6 @@
 //! Tells the operator what the leader runs under this job's name, because only the leader's program runs.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::path::Path;
 
@@ -46,11 +47,19 @@ pub(crate) fn describe(plan: &Plan, settings: &Settings) -> JobDescription {
     }
 }
 
-/// Logs once for each leader if it runs another job, and what a one-shot job waits for.
-pub(crate) async fn watch(journal: &Journal, own: &JobDescription) -> Infallible {
+/// Logs once for each leader if it runs another job, and what a one-shot job waits for. `differs` says whether the last known leader's
+/// job is another one.
+pub(crate) async fn watch(
+    journal: &Journal,
+    own: &JobDescription,
+    differs: &Cell<bool>,
+) -> Infallible {
     let (mut states, mut last) = (journal.subscribe(), None);
     while states.changed().await.is_ok() {
         let state = states.borrow_and_update();
+        if let (Some(_), Some(job)) = (&state.other_leader, &state.job) {
+            differs.set(job != own);
+        }
         if let Some(leader) = &state.other_leader
             && last.replace(leader.clone()).as_ref() != Some(leader)
         {
@@ -68,8 +77,7 @@ fn log(state: &JobState, own: &JobDescription) {
             tracing::info!("{obstacle}: waiting for its exit code. {limit}");
         }
         (Some(job), true) if job.mode == ONCE => tracing::warn!(
-            "{obstacle} under this name, so {ours} will not run, and this command will exit with the leader's exit code: if these \
-             are two jobs, give each its own --name"
+            "{obstacle} under this name, so {ours} will not run: if these are two jobs, give each its own --name"
         ),
         (Some(_), true) => tracing::warn!(
             "{obstacle} under this name, and leads until it is stopped. This command waits until then, and may run its program as \

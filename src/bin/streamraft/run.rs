@@ -25,6 +25,9 @@ const WAITED_TOO_LONG: u8 = 123;
 /// A `--keep` program that has run for this long has left its crash loop. The library forgets its failures after the same time.
 const RECOVERY: Duration = Duration::from_secs(60);
 
+const OTHER_PROGRAM: &str = "the program has not completed here, because another machine has run a different path with the same file \
+    name: give each job its own --name, or the same --name if they are one job";
+
 const LEFTOVERS: &str = "the program has exited with 0, but processes that it left behind were cut off: wait for them in the \
     program, raise --grace, or set --allow-leftovers";
 
@@ -45,6 +48,8 @@ pub(crate) async fn run(settings: &Settings) -> Result<u8, Failure> {
         plan,
         job,
         description,
+        leader_differs: Cell::new(false),
+        has_default_name: settings.name()?.is_none(),
         signals,
         remote,
     };
@@ -58,7 +63,7 @@ pub(crate) async fn run(settings: &Settings) -> Result<u8, Failure> {
     tokio::select! {
         // In this order, a warning about the leader is logged even if that leader's job completes at once.
         biased;
-        never = leader::watch(&runner.journal, &runner.description) => match never {},
+        never = leader::watch(&runner.journal, &runner.description, &runner.leader_differs) => match never {},
         never = runner.signals.serve(&runner.remote) => match never {},
         code = work => code,
     }
@@ -74,6 +79,8 @@ struct Runner {
     plan: Plan,
     job: Job,
     description: JobDescription,
+    leader_differs: Cell<bool>,
+    has_default_name: bool,
     journal: Journal,
     signals: Signals,
     remote: Remote,
@@ -174,6 +181,15 @@ impl Runner {
         let code = self.job.complete(replica, run, stop).await?;
         let state = state.borrow();
         match (code, limit) {
+            // Only a name that the user has chosen says that two paths are one job.
+            (Some(_), _)
+                if self.has_default_name
+                    && self.leader_differs.get()
+                    && own_code.get().is_none() =>
+            {
+                say(OTHER_PROGRAM);
+                Ok(FAILED)
+            }
             (Some(code), _) => {
                 if own_code.get() != Some(code) {
                     say(leader::explain_exit_code(&state, code));

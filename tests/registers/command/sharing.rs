@@ -61,6 +61,21 @@ fn the_exit_code_of_another_machine_is_named_whatever_the_log_level() {
 }
 
 #[test]
+fn another_program_with_the_same_default_name_does_not_count_as_this_job() {
+    let shell = two_scripts();
+    let mut leader = shell.start("a", "--promise 1s shop/job");
+    until(|| !shell.read("runs").is_empty());
+    let unnamed = "exec $S run --id b wiki/job 2> b.log";
+    let mut other = shell.harness.start(&mut shell.command(unnamed));
+    until(|| shell.read("b.log").contains("wiki/job\" will not run"));
+    shell.await_status("leading", |it| it["standbys"][0].is_object());
+    shell.run(": > done");
+    let codes = [leader.wait().code(), other.wait().code()];
+    assert_eq!(codes, [Some(7), Some(125)]);
+    assert!(shell.read("b.log").contains("has not completed here"));
+}
+
+#[test]
 fn a_wait_is_explained_and_can_be_limited() {
     let shell = Shell::initialized();
     let mut service = shell.start("a", "--cron '30 2 29 2 *' true");

@@ -159,7 +159,9 @@ async fn a_mistake_gets_one_line_with_the_cure() {
     let standby = server.standby("");
     let second = address(&standby, "test");
     assert_cure(&second, "address of the primary").await;
-    let both = format!("{second}?host={}", server.folder.display());
+    let [standby_host, primary_host] =
+        [&standby, &server].map(|it| format!("host={}&port={}", it.folder.display(), it.port()));
+    let both = format!("postgres://test@/postgres?{standby_host}&{primary_host}");
     for options in [
         "target_session_attrs=primary",
         "schema=public&pgbouncer=true&connection_limit=1&pool_timeout=0",

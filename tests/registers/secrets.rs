@@ -19,6 +19,7 @@ const MARK: &str = "hunter";
 const FORMS: &[&str] = &[
     "postgres://test:PW@HOST/postgres",
     "postgres://test:PW@HOST/postgres?sslmode=require",
+    "postgres://test:PW@HOST,HOST/absent",
     "postgres://test:PW@HOST,HOST/absent?host=127.0.0.1",
     "postgres://test:x@HOST/PW@HOST/postgres",
     "postgres://test@HOST/absent?password=PW",

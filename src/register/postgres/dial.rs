@@ -49,23 +49,14 @@ pub(super) struct Dial<'a> {
 impl Dial<'_> {
     /// Returns a connection, or one refusal for each host, beginning with those that have answered.
     pub(super) async fn run(&self) -> Result<(Connection, Server), Vec<Refusal>> {
-        let mut refusals = Vec::new();
-        for is_fallback in [false, true] {
-            let hosts = self.settings.hosts.iter();
-            let mut hosts = Vec::from_iter(hosts.filter(|host| host.is_fallback == is_fallback));
-            self.balance(&mut hosts);
-            prefer(&mut hosts, |host| self.last_at(host).is_some());
-            match race(&hosts, |host| self.try_host(host)).await {
-                Ok(found) => return Ok(found),
-                Err(failed) => refusals.extend(failed),
-            }
-            // A fallback may be an unrelated database. If a slow host were enough to go there, the replicas would split.
-            if refusals.iter().any(|it| it.failure.is_timeout()) {
-                break;
-            }
+        let mut hosts = Vec::from_iter(&self.settings.hosts);
+        self.balance(&mut hosts);
+        prefer(&mut hosts, |host| self.last_at(host).is_some());
+        let mut outcome = race(&hosts, |host| self.try_host(host)).await;
+        if let Err(refusals) = &mut outcome {
+            refusals.sort_by_key(Refusal::order);
         }
-        refusals.sort_by_key(Refusal::order);
-        Err(refusals)
+        outcome
     }
 
     async fn try_host(&self, host: &Host) -> Result<(Connection, Server), Refusal> {

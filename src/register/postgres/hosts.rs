@@ -15,8 +15,6 @@ pub(super) struct Host {
     /// `hostaddr`: replaces the look-up of the name.
     pub(super) ip: Option<IpAddr>,
     pub(super) port: u16,
-    /// Named by `?host=` although the URL has a host, too. `psql` would use only this one, and earlier releases try it last.
-    pub(super) is_fallback: bool,
 }
 
 impl Host {
@@ -60,7 +58,13 @@ pub(super) fn in_url(authority: &str) -> Result<Vec<Entry>, String> {
 pub(super) fn combine(mut entries: Vec<Entry>, options: &HostOptions) -> Result<Vec<Host>, String> {
     let url_port = entries.first().and_then(|(_, port)| *port);
     entries.retain(|(name, _)| !name.is_empty());
-    let from_url = entries.len();
+    // The two may be unrelated databases, so replicas that chose differently would each elect a leader.
+    if !entries.is_empty() && items(&options.host).any(|name| !name.is_empty()) {
+        let problem = "the address has a host both before the / and in ?host=: keep only the one that the service has used so far, or \
+            list the servers of one cluster as host1,host2";
+        return Err(problem.to_owned());
+    }
+    let inherited = url_port.filter(|_| entries.is_empty());
     for entry in items(&options.host) {
         // SQLAlchemy writes `host=h1:5432&host=h2:5432`.
         let is_bare = entry.starts_with('/') || entry.matches(':').count() != 1;
@@ -82,18 +86,13 @@ pub(super) fn combine(mut entries: Vec<Entry>, options: &HostOptions) -> Result<
     }
     let ports = items(&options.port).map(parse_port);
     let ports = ports.collect::<Result<Vec<_>, _>>()?;
-    // With both kinds of hosts, `port` belongs to those in the options, as it does in earlier releases.
-    let has_fallbacks = 0 < from_url && from_url < entries.len();
-    let first_with_port = if has_fallbacks { from_url } else { 0 };
-    if ports.len() > 1 && ports.len() != entries.len() - first_with_port {
+    if ports.len() > 1 && ports.len() != entries.len() {
         return Err("the option `port`: write one port, or one for each host".to_owned());
     }
     let hosts = entries.into_iter().enumerate().map(|(index, entry)| {
         let (name, own_port) = entry;
         let ip = ips.get(index).copied().flatten();
-        let option = index.checked_sub(first_with_port);
-        let option = option.and_then(|index| *ports.get(index).or(ports.first())?);
-        let inherited = url_port.filter(|_| index >= from_url);
+        let option = ports.get(index).or(ports.first()).copied().flatten();
         Host {
             name: match ip {
                 Some(ip) if name.is_empty() || name.starts_with('/') => ip.to_string(),
@@ -101,7 +100,6 @@ pub(super) fn combine(mut entries: Vec<Entry>, options: &HostOptions) -> Result<
             },
             ip,
             port: option.or(own_port).or(inherited).unwrap_or(DEFAULT_PORT),
-            is_fallback: has_fallbacks && index >= from_url,
         }
     });
     let hosts = Vec::from_iter(hosts.filter(|host| !host.name.is_empty()));

@@ -10,8 +10,7 @@ use support::{PATIENCE, until_async};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use super::{assert_cure, listen_on};
-use crate::leaders::Running;
+use super::listen_on;
 use crate::{names, refusal};
 
 async fn was_dialled(listener: &TcpListener) -> bool {
@@ -49,17 +48,17 @@ async fn a_silent_host_does_not_block_the_next() {
     names::a_silent_address_does_not_block_the_next(&address, primary).await;
 }
 
-#[tokio::test]
-async fn a_host_in_the_options_never_replaces_a_slow_one_in_the_url() {
-    let port = ReservedPort::new().unwrap();
-    let _server = Server::require(&listen_on(&port));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (slow, other) = (listener.local_addr().unwrap(), port.address());
-    let options = format!("host=127.0.0.1&port={}&connect_timeout=1", other.port());
-    let address = format!("postgres://test@{slow}/postgres?{options}");
-    assert_cure(&address, &format!("at {slow}: no answer")).await;
-    let warning = format!("names both {slow} and, in ?host=, {other}");
-    Running::ticking(&address).says(&warning).await;
+#[test]
+fn a_host_in_both_the_url_and_the_options_is_refused() {
+    for address in [
+        "postgres://test@one/postgres?host=two",
+        "postgres://test@one:5433,two/postgres?host=three&port=5434",
+        "postgres://test@localhost/postgres?host=/run/postgresql",
+    ] {
+        let error = open(address, "orders").unwrap_err().to_string();
+        assert!(error.contains("keep only the one"), "{address}: {error}");
+    }
+    open("postgres://test@one/postgres?host=", "orders").unwrap();
 }
 
 #[tokio::test]

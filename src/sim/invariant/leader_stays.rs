@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
 use crate::types::id::Id;
@@ -14,8 +14,7 @@ use crate::types::state::NodeType;
 ///
 /// A leader may still step down when it transfers leadership, or when its owner has asked it something. It must also step down
 /// for a higher term that existed before. But no new term may begin while the leader is healthy.
-#[derive(Debug)]
-pub(super) struct LeaderStays<I> {
+struct LeaderStays<I> {
     /// By group and term: when the term began.
     terms: HashMap<(u64, u64), Duration>,
     /// By group and leader.
@@ -24,23 +23,12 @@ pub(super) struct LeaderStays<I> {
     asked: HashMap<I, Duration>,
 }
 
-#[derive(Debug)]
 struct Leading {
     term: u64,
     version: MembershipVersion,
     /// When the node began to lead with this membership.
     since: Duration,
     is_transferring: bool,
-}
-
-impl<I> Default for LeaderStays<I> {
-    fn default() -> Self {
-        Self {
-            terms: HashMap::new(),
-            leading: HashMap::new(),
-            asked: HashMap::new(),
-        }
-    }
 }
 
 /// How long a leader and a quorum of its voters have been healthy and connected.
@@ -116,20 +104,21 @@ impl<I: Id> LeaderStays<I> {
     }
 }
 
-impl<P: Protocol> Invariant<P> for LeaderStays<P::Id> {
-    fn name(&self) -> &'static str {
-        "a healthy leader stays"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    let mut rule = LeaderStays::<P::Id> {
+        terms: HashMap::new(),
+        leading: HashMap::new(),
+        asked: HashMap::new(),
+    };
+    from_fn::<P>("a healthy leader stays", move |event, world| {
         match event {
             Event::Asked { node, .. } => {
-                self.asked.insert((*node).clone(), world.now());
+                rule.asked.insert((*node).clone(), world.now());
             }
-            Event::Started { node } => self.leading.retain(|(_, id), _| id != *node),
-            Event::Drained { node } => return self.check_node(world, node),
+            Event::Started { node } => rule.leading.retain(|(_, id), _| id != *node),
+            Event::Drained { node } => return rule.check_node(world, node),
             _ => {}
         }
         Ok(())
-    }
+    })
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
 use crate::types::id::Id;
@@ -15,28 +15,21 @@ use crate::types::message::MessageKind;
 /// apart. A mistake breaks this rule far more often than it makes two leases overlap, so the rule finds mistakes sooner.
 ///
 /// [`Protocol::may_have_heard`] tells which messages count.
-#[derive(Debug)]
-pub(super) struct LeaseBacked<I> {
+struct LeaseBacked<I> {
     /// By group, leader and voter: the leader's term, and when the voter last heard it, on the voter's clock.
     heard: HashMap<(u64, I, I), (u64, Instant)>,
     /// By group and voter: the term and the round of the newest heartbeat that has arrived, and its `lease_ms`.
     asked: HashMap<(u64, I), (u64, u64, u32)>,
 }
 
-impl<I> Default for LeaseBacked<I> {
-    fn default() -> Self {
-        let (heard, asked) = (HashMap::new(), HashMap::new());
-        Self { heard, asked }
-    }
-}
-
-impl<P: Protocol> Invariant<P> for LeaseBacked<P::Id> {
-    fn name(&self) -> &'static str {
-        "lease backed by a quorum"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
-        match event {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    let mut rule = LeaseBacked::<P::Id> {
+        heard: HashMap::new(),
+        asked: HashMap::new(),
+    };
+    from_fn::<P>(
+        "lease backed by a quorum",
+        move |event, world| match event {
             Event::Received { from, to, message } => {
                 let node = world.node(to);
                 let Some(now) = world.clock_at(to, world.now()) else {
@@ -47,24 +40,24 @@ impl<P: Protocol> Invariant<P> for LeaseBacked<P::Id> {
                         round, lease_ms, ..
                     } = message.kind
                     {
-                        let asked = self.asked.entry((group, (*to).clone())).or_default();
+                        let asked = rule.asked.entry((group, (*to).clone())).or_default();
                         *asked = (message.term, round, lease_ms).max(*asked);
                     }
                 }
                 let heard = node.map(|node| node.may_have_heard(from, message));
                 for (group, term) in heard.into_iter().flatten() {
                     let link = (group, (*from).clone(), (*to).clone());
-                    let heard = self.heard.entry(link).or_insert((term, now));
+                    let heard = rule.heard.entry(link).or_insert((term, now));
                     if heard.0 <= term {
                         *heard = (term, now);
                     }
                 }
                 Ok(())
             }
-            Event::Drained { node } => self.check_leases(world, node),
+            Event::Drained { node } => rule.check_leases(world, node),
             _ => Ok(()),
-        }
-    }
+        },
+    )
 }
 
 impl<I: Id> LeaseBacked<I> {

@@ -2,27 +2,16 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::{Protocol, heartbeats};
-use crate::sim::world::World;
 use crate::types::id::Id;
 
 /// At most one node leads a term, and no node names another leader of that term.
-#[derive(Debug)]
-pub(super) struct OneLeader<I> {
+struct OneLeader<I> {
     /// By group and term.
     leaders: HashMap<(u64, u64), I>,
     /// The terms and leaders that a register has shown. The write elects a leader, even if that leader never gets the answer.
     registered: HashSet<(u64, I)>,
-}
-
-impl<I> Default for OneLeader<I> {
-    fn default() -> Self {
-        Self {
-            leaders: HashMap::new(),
-            registered: HashSet::new(),
-        }
-    }
 }
 
 impl<I: Id> OneLeader<I> {
@@ -38,19 +27,19 @@ impl<I: Id> OneLeader<I> {
     }
 }
 
-impl<P: Protocol> Invariant<P> for OneLeader<P::Id> {
-    fn name(&self) -> &'static str {
-        "one leader per term"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    let mut rule = OneLeader::<P::Id> {
+        leaders: HashMap::new(),
+        registered: HashSet::new(),
+    };
+    from_fn::<P>("one leader per term", move |event, world| {
         let node = match event {
             Event::Sent { from, message, .. } => {
                 // A node with many groups may send this while it still saves another group and shows nothing yet.
                 for (group, term) in heartbeats::<P>(message) {
-                    self.leads(group, term, from)?;
+                    rule.leads(group, term, from)?;
                 }
-                self.registered.extend(P::registered_leader(message));
+                rule.registered.extend(P::registered_leader(message));
                 return Ok(());
             }
             Event::Drained { node } if !world.has_forgotten_terms() => *node,
@@ -62,18 +51,18 @@ impl<P: Protocol> Invariant<P> for OneLeader<P::Id> {
                 continue;
             };
             if state.is_elected() {
-                self.leads(*group, term, leader)?;
+                rule.leads(*group, term, leader)?;
                 continue;
             }
-            match self.leaders.get(&(*group, term)) {
+            match rule.leaders.get(&(*group, term)) {
                 Some(known) if known == leader => {}
                 Some(known) => {
                     return Err(format!(
                         "{known:?} leads term {term}, but {node:?} follows {leader:?}"
                     ));
                 }
-                None if self.registered.contains(&(term, leader.clone())) => {
-                    self.leads(*group, term, leader)?;
+                None if rule.registered.contains(&(term, leader.clone())) => {
+                    rule.leads(*group, term, leader)?;
                 }
                 None => {
                     return Err(format!(
@@ -83,5 +72,5 @@ impl<P: Protocol> Invariant<P> for OneLeader<P::Id> {
             }
         }
         Ok(())
-    }
+    })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
 use crate::types::id::Id;
@@ -12,17 +12,9 @@ use crate::types::message::MessageKind;
 ///
 /// A node whose disk was [wiped](crate::sim::Cluster::wipe) counts as another voter here. If its second vote elects a second
 /// leader, `OneLeader` reports that.
-#[derive(Debug)]
-pub(super) struct OneVote<I> {
+struct OneVote<I> {
     /// By group, term, voter, the number of its disk, and the id that the voter gave it.
     votes: HashMap<(u64, u64, I, u64, u32), I>,
-}
-
-impl<I> Default for OneVote<I> {
-    fn default() -> Self {
-        let votes = HashMap::new();
-        Self { votes }
-    }
 }
 
 impl<I: Id> OneVote<I> {
@@ -44,29 +36,28 @@ impl<I: Id> OneVote<I> {
     }
 }
 
-impl<P: Protocol> Invariant<P> for OneVote<P::Id> {
-    fn name(&self) -> &'static str {
-        "one vote per term"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    let mut rule = OneVote::<P::Id> {
+        votes: HashMap::new(),
+    };
+    from_fn::<P>("one vote per term", move |event, world| {
         match event {
             Event::Saved { node } => {
                 for (group, saved) in world.saved(node).into_iter().flat_map(P::hard_states) {
                     if let Some(candidate) = saved.voted_for() {
-                        self.votes(world, (group, saved.term(), saved.disk()), node, candidate)?;
+                        rule.votes(world, (group, saved.term(), saved.disk()), node, candidate)?;
                     }
                 }
             }
             Event::Sent { from, to, message } => {
                 for (group, message) in P::messages(message) {
                     if let MessageKind::VoteResponse { granted: true, .. } = message.kind {
-                        self.votes(world, (group, message.term, message.disk), from, to)?;
+                        rule.votes(world, (group, message.term, message.disk), from, to)?;
                     }
                 }
             }
             _ => {}
         }
         Ok(())
-    }
+    })
 }

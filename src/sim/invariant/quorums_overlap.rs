@@ -4,9 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::{Protocol, heartbeats};
-use crate::sim::world::World;
 use crate::types::id::Id;
 use crate::types::membership::{Membership, MembershipVersion};
 use crate::types::state::HardState;
@@ -16,8 +15,7 @@ use crate::types::state::HardState;
 /// Before the voters change, a quorum of the current ones must have saved the current membership. Each of them must also have
 /// heard the leader since, because only then does it withhold its vote. Two memberships never have the same version, unless the first
 /// belongs to a cluster that was never founded.
-#[derive(Debug)]
-pub(super) struct QuorumsOverlap<I> {
+struct QuorumsOverlap<I> {
     /// By group and version.
     known: HashMap<(u64, MembershipVersion), Known<I>>,
     /// By group and leader: the term and the membership with which the node last led.
@@ -28,22 +26,11 @@ pub(super) struct QuorumsOverlap<I> {
 
 type Led<I> = (u64, Arc<Membership<I>>);
 
-#[derive(Debug)]
 struct Known<I> {
     membership: Arc<Membership<I>>,
     /// The earliest time at which the leader can have installed it.
     since: Duration,
     saved_by: Vec<I>,
-}
-
-impl<I> Default for QuorumsOverlap<I> {
-    fn default() -> Self {
-        Self {
-            known: HashMap::new(),
-            led: HashMap::new(),
-            heard: HashMap::new(),
-        }
-    }
 }
 
 impl<I: Id> QuorumsOverlap<I> {
@@ -116,12 +103,13 @@ impl<I: Id> QuorumsOverlap<I> {
     }
 }
 
-impl<P: Protocol> Invariant<P> for QuorumsOverlap<P::Id> {
-    fn name(&self) -> &'static str {
-        "quorums overlap"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    let mut rule = QuorumsOverlap::<P::Id> {
+        known: HashMap::new(),
+        led: HashMap::new(),
+        heard: HashMap::new(),
+    };
+    from_fn::<P>("quorums overlap", move |event, world| {
         match event {
             Event::Saved { node } => {
                 let since = world.busy_since(node);
@@ -131,7 +119,7 @@ impl<P: Protocol> Invariant<P> for QuorumsOverlap<P::Id> {
                 };
                 let saved = world.saved(node).into_iter().flat_map(P::hard_states);
                 for (group, saved) in saved.filter(|(_, saved)| is_common(saved)) {
-                    self.saves((group, node), saved.membership(), since)?;
+                    rule.saves((group, node), saved.membership(), since)?;
                 }
             }
             Event::Received { from, to, message } => {
@@ -140,20 +128,20 @@ impl<P: Protocol> Invariant<P> for QuorumsOverlap<P::Id> {
                 let register = world.node(to).filter(|_| world.is_passive(to));
                 let written = register.map(|node| node.may_have_heard(from, message));
                 for (group, term) in heartbeats.chain(written.into_iter().flatten()) {
-                    let heard = self.heard.entry((group, (*to).clone())).or_default();
+                    let heard = rule.heard.entry((group, (*to).clone())).or_default();
                     *heard = (*heard).max((term, world.now()));
                 }
             }
             Event::Drained { node } => {
                 for (group, state) in world.led_by(node) {
                     let membership = state.hard_state().membership();
-                    self.leads((group, node), state.term(), membership)?;
+                    rule.leads((group, node), state.term(), membership)?;
                 }
             }
             _ => {}
         }
         Ok(())
-    }
+    })
 }
 
 /// Whether every majority of one sorted list shares a node with every majority of the other.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::election::Election;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
@@ -15,8 +15,7 @@ use crate::types::message::{Message, MessageKind};
 ///
 /// This holds even across restarts. There are two exceptions: a candidate to which the leader transfers leadership, and a leader
 /// whose process has certainly exited. A leader votes for nobody while it holds the lease.
-#[derive(Debug)]
-pub(super) struct Withholds<I> {
+struct Withholds<I> {
     /// By group and voter.
     heard: HashMap<(u64, I), Heard<I>>,
     /// The term and the number of the newest heartbeat of an election's own. An older one, or the same one once more, proves nothing.
@@ -24,7 +23,6 @@ pub(super) struct Withholds<I> {
 }
 
 /// The newest heartbeat that a node heard.
-#[derive(Debug)]
 struct Heard<I> {
     leader: I,
     /// On the voter's clock.
@@ -37,13 +35,6 @@ struct Heard<I> {
     is_late: bool,
     /// The number of an election's own heartbeat, until the voter has answered it.
     open: Option<u64>,
-}
-
-impl<I> Default for Withholds<I> {
-    fn default() -> Self {
-        let (heard, rounds) = (HashMap::new(), HashMap::new());
-        Self { heard, rounds }
-    }
 }
 
 impl<I: Id> Withholds<I> {
@@ -178,16 +169,16 @@ fn proves_exit<I>(message: &Message<I>) -> bool {
     matches!(message.kind, MessageKind::Disconnected { exited: true })
 }
 
-impl<P: Protocol> Invariant<P> for Withholds<P::Id> {
-    fn name(&self) -> &'static str {
-        "votes withheld after a heartbeat"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    let mut rule = Withholds::<P::Id> {
+        heard: HashMap::new(),
+        rounds: HashMap::new(),
+    };
+    from_fn::<P>("votes withheld after a heartbeat", move |event, world| {
         match event {
             Event::Received { from, to, message } => {
                 if P::messages(message).any(|(_, message)| proves_exit(message)) {
-                    self.exits(world, from, to);
+                    rule.exits(world, from, to);
                 }
                 let heard = world.node(to).map(|node| node.heard(from, message));
                 for (group, term) in heard.into_iter().flatten() {
@@ -197,10 +188,10 @@ impl<P: Protocol> Invariant<P> for Withholds<P::Id> {
                             MessageKind::Heartbeat { round, .. } => Some(round),
                             _ => None,
                         });
-                    self.hears(world, (group, from, to), term, rounds.next());
+                    rule.hears(world, (group, from, to), term, rounds.next());
                 }
                 for (group, message) in P::messages(message) {
-                    self.receives(world, (group, from, to), message)?;
+                    rule.receives(world, (group, from, to), message)?;
                 }
             }
             Event::Sent { from, to, message } => {
@@ -208,30 +199,30 @@ impl<P: Protocol> Invariant<P> for Withholds<P::Id> {
                     let link = (group, *from, *to);
                     match message.kind {
                         MessageKind::PreVoteResponse { granted: true, .. } => {
-                            self.votes(world, link, "pre-vote", |heard| !heard.is_late)?;
+                            rule.votes(world, link, "pre-vote", |heard| !heard.is_late)?;
                         }
                         // The highest number answers no heartbeat.
                         MessageKind::HeartbeatResponse { round, .. } if round < u64::MAX => {
-                            self.answers(link, round);
+                            rule.answers(link, round);
                         }
                         _ => {}
                     }
                 }
             }
             Event::Crashed { node } => {
-                self.rounds.retain(|(_, id), _| id != *node);
+                rule.rounds.retain(|(_, id), _| id != *node);
                 // Without an answer, no lease relies on this node. An answer to shared heartbeats is sent at once, unless the disk is busy.
-                self.heard
+                rule.heard
                     .retain(|(_, id), heard| id != *node || !heard.is_late && heard.open.is_none());
             }
             Event::Drained { node } => {
                 // This node now leads, so it no longer withholds its vote for the old leader.
                 for (group, _) in world.led_by(node) {
-                    self.heard.remove(&(group, (*node).clone()));
+                    rule.heard.remove(&(group, (*node).clone()));
                 }
             }
             _ => {}
         }
         Ok(())
-    }
+    })
 }

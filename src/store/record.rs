@@ -44,30 +44,13 @@ pub(super) fn decode<I: Id + DeserializeOwned>(
     cluster: &str,
     node_id: &I,
 ) -> Result<StoredState<I>, FileStoreError> {
-    let path = || path.to_owned();
-    let corrupt = |reason| FileStoreError::Corrupt {
-        path: path(),
-        reason,
-    };
-    let body = checked_body(bytes).map_err(|damage| match damage {
-        Damage::NotARecord => FileStoreError::NotARecord { path: path() },
-        Damage::Corrupt(reason) => corrupt(reason),
-        Damage::Version(found) => FileStoreError::Version {
-            path: path(),
-            found,
-        },
-        Damage::Torn { need } => FileStoreError::Torn {
-            path: path(),
-            have: bytes.len(),
-            need,
-        },
-    })?;
+    let body = checked_body(bytes, path)?;
     // The cluster is read first. If the file belongs to another cluster, its ids may have another type.
     let (found, rest) = postcard::take_from_bytes::<&str>(body)
-        .map_err(|_| corrupt("the body does not start with a cluster name"))?;
+        .map_err(|_| corrupt(path, "the body does not start with a cluster name"))?;
     if found != cluster {
         return Err(FileStoreError::ForeignCluster {
-            path: path(),
+            path: path.to_owned(),
             found: found.to_owned(),
             expected: cluster.to_owned(),
         });
@@ -76,63 +59,70 @@ pub(super) fn decode<I: Id + DeserializeOwned>(
     let owned = owned.and_then(|(owner, state)| Some((owner, stored::read(state, cluster)?)));
     let Some((owner, stored)) = owned else {
         return Err(corrupt(
+            path,
             "the checksum matches, but the node ids are of a different type",
         ));
     };
     if owner != *node_id {
         return Err(FileStoreError::ForeignNode {
-            path: path(),
+            path: path.to_owned(),
             found: format!("{owner:?}"),
             expected: format!("{node_id:?}"),
         });
     }
     if !stored.state.is_possible() {
-        return Err(corrupt("the stored membership is invalid"));
+        return Err(corrupt(path, "the stored membership is invalid"));
     }
     Ok(stored)
 }
 
-/// Why the body cannot be read.
-enum Damage {
-    NotARecord,
-    Torn { need: usize },
-    Corrupt(&'static str),
-    Version(u8),
+fn corrupt(path: &Path, reason: &'static str) -> FileStoreError {
+    let path = path.to_owned();
+    FileStoreError::Corrupt { path, reason }
 }
 
 /// Returns the body, after checking the header.
-fn checked_body(bytes: &[u8]) -> Result<&[u8], Damage> {
+fn checked_body<'a>(bytes: &'a [u8], path: &Path) -> Result<&'a [u8], FileStoreError> {
+    let torn = |need| FileStoreError::Torn {
+        path: path.to_owned(),
+        have: bytes.len(),
+        need,
+    };
     if !bytes.is_empty() && bytes.iter().all(|byte| *byte == 0) {
-        return Err(Damage::Corrupt(
+        return Err(corrupt(
+            path,
             "it contains only zeros, which can happen if power is lost before the disk has written the data",
         ));
     }
     let magic = bytes.len().min(MAGIC.len());
     if bytes.get(..magic) != MAGIC.get(..magic) {
-        return Err(Damage::NotARecord);
+        return Err(FileStoreError::NotARecord {
+            path: path.to_owned(),
+        });
     }
     let rest = bytes.get(MAGIC.len()..).unwrap_or_default();
     let Some((&[version, a, b, c, d, sum @ ..], body)) = rest.split_first_chunk::<{ 1 + 4 + 4 }>()
     else {
-        return Err(Damage::Torn { need: HEADER_LEN });
+        return Err(torn(HEADER_LEN));
     };
     let len = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
     if body.len() < len {
-        return Err(Damage::Torn {
-            need: HEADER_LEN.saturating_add(len),
-        });
+        return Err(torn(HEADER_LEN.saturating_add(len)));
     }
     if body.len() > len {
-        return Err(Damage::Corrupt("there are trailing bytes after the record"));
+        return Err(corrupt(path, "there are trailing bytes after the record"));
     }
     if checksum(version, [a, b, c, d], body) != u32::from_be_bytes(sum) {
-        return Err(Damage::Corrupt("checksum mismatch"));
+        return Err(corrupt(path, "checksum mismatch"));
     }
     // The checksum is checked first. Otherwise a damaged version byte would send the operator looking for a newer release.
     if version == VERSION {
         Ok(body)
     } else {
-        Err(Damage::Version(version))
+        Err(FileStoreError::Version {
+            path: path.to_owned(),
+            found: version,
+        })
     }
 }
 

@@ -2,14 +2,11 @@
 //! polls it, and updates the handles and the metrics.
 
 use std::fmt;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_core::Stream;
-use futures_sink::Sink;
 use tracing::Span;
 
 use super::handle::Shared;
@@ -18,8 +15,6 @@ use super::metrics::Reporter;
 use super::register::RegisterBackend;
 use super::{ReplicaError, ReplicaHandle};
 use crate::leadership::{Leadership, reports::Jobs};
-use crate::node::contract::Node;
-use crate::transport::driver::over::Over;
 use crate::types::error::Error;
 use crate::types::id::NodeId;
 use crate::types::message::Command;
@@ -176,21 +171,6 @@ impl<B: Backend + ?Sized> fmt::Debug for Service<B> {
             .field("state", self.backend.state())
             .finish_non_exhaustive()
     }
-}
-
-/// The next state of a node, or the failure of its store. An error of the transport is only logged, because the node repeats what
-/// still matters.
-pub(crate) fn poll_state<N, T, R>(
-    node: &mut Over<N, T>,
-    cx: &mut Context<'_>,
-) -> Poll<Option<Result<N::State, N::Failure>>>
-where
-    N: Node<Failure: fmt::Display> + Unpin,
-    T: Stream<Item = Result<(N::Id, N::Message), R>> + Unpin,
-    T: Sink<(N::Id, N::Message), Error: fmt::Display>,
-    R: fmt::Display,
-{
-    Pin::new(node).poll_state(cx)
 }
 
 /// The span that names the service in the log. It has the level `ERROR`, so that every filter that shows one of its lines shows it too.

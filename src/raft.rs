@@ -59,7 +59,7 @@ pub use message::{
 };
 pub use node::Raft;
 #[cfg(feature = "replicated")]
-pub(crate) use node::{Origin, ReplayHandle, SaveRequest};
+pub(crate) use node::{Origin, SaveRequest};
 #[doc(hidden)]
 pub use replication::Read;
 pub use replication::{LogStats, ReadIndex, Replication};

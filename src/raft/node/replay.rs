@@ -30,17 +30,6 @@ pub(super) struct Replay {
     is_done: watch::Sender<bool>,
 }
 
-/// The readers' end of a [`Replay`].
-#[derive(Debug)]
-pub(crate) struct ReplayHandle(watch::Receiver<bool>);
-
-impl ReplayHandle {
-    /// Waits until the state has every entry that was known to be committed before the restart. Returns `false` if the node ends first.
-    pub(crate) async fn complete(&self) -> bool {
-        self.0.clone().wait_for(|it| *it).await.is_ok()
-    }
-}
-
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// The state that a replay must arrive at.
     pub(crate) fn stored_checkpoint(&self) -> Option<Checkpoint> {
@@ -49,7 +38,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     }
 
     /// Call it after [`start_relay`](Self::start_relay). The stored checkpoint is replaced by this one.
-    pub(crate) fn prepare_replay(&mut self, checkpoint: Option<Checkpoint>) -> ReplayHandle {
+    ///
+    /// The result turns `true` when the state has every entry that was known to be committed before the restart.
+    pub(crate) fn prepare_replay(
+        &mut self,
+        checkpoint: Option<Checkpoint>,
+    ) -> watch::Receiver<bool> {
         let (saved, is_needed) = (self.saved_commit, self.core.holds(self.saved_commit));
         self.core.restore_commit(saved);
         let (is_done, done) = watch::channel(!is_needed);
@@ -68,7 +62,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             });
         }
         self.follow_verdict();
-        ReplayHandle(done)
+        done
     }
 
     pub(super) fn history(&self) -> History {

@@ -37,7 +37,9 @@ use crate::raft::entry::{Entry, unique_id};
 /// assert_eq!(sessions.answer(&request)?, "5");
 /// # Ok::<(), streamraft::raft::SessionError>(())
 /// ```
-#[derive(Clone, PartialEq, Eq)]
+///
+/// The default is an empty table with the default limits.
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Sessions {
     limits: SessionLimits,
     /// By id.
@@ -86,22 +88,13 @@ impl SessionState {
     }
 }
 
-impl Default for Sessions {
-    /// Creates an empty session table with the default limits.
-    fn default() -> Self {
-        Self::new(SessionLimits::default())
-    }
-}
-
 impl Sessions {
     /// Creates an empty session table, for a state machine that has not applied any entries.
     #[must_use]
     pub fn new(limits: SessionLimits) -> Self {
         Self {
             limits,
-            sessions: BTreeMap::new(),
-            by_use: BTreeMap::new(),
-            rules: 0,
+            ..Self::default()
         }
     }
 

@@ -201,8 +201,8 @@ impl SessionProposal {
     pub(in crate::raft) fn parse(proposal: &Bytes) -> Result<Self, SessionError> {
         let mut rest = proposal.clone();
         let Ok(kind) = rest.try_get_u8() else {
-            return Err(SessionError::invalid(
-                "empty proposal: it was not created by a session",
+            return Err(SessionError::Invalid(
+                "empty proposal: it was not created by a session".to_owned(),
             ));
         };
         let mut number = || {

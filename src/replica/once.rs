@@ -22,9 +22,9 @@ impl Replica {
     /// could not store it before the shutdown.
     ///
     /// `work` runs as in [`try_each`](crate::Leadership::try_each). It returns `Some(status)` when it has completed,
-    /// and `None` if it stopped early for a handover. The status is published through the register to all replicas that
-    /// are running at that time. A replica that starts later runs the job again, and so does the next leader if this
-    /// one dies before it has written the status or sent it to its standbys.
+    /// and `None` if it stopped early for a handover. A status counts as `None` if the end of the term has cut a [gate](Term::gate) short.
+    /// The status is published through the register to all replicas that are running at that time. A replica that starts later runs the
+    /// job again, and so does the next leader if this one dies before it has written the status or sent it to its standbys.
     ///
     /// ```no_run
     /// # use streamraft::{Replica, ReplicaError, Token};
@@ -76,6 +76,10 @@ impl Replica {
                 let Some(status) = work(term.duplicate()).await? else {
                     return Ok(());
                 };
+                if term.has_cut_gate() && term.is_ending() {
+                    tracing::warn!(status, "the job will run again, because the end of the term has closed its gate before the input ended");
+                    return Ok(());
+                }
                 let value = past.saturating_add(1).max(date_token() << 8);
                 completed = Some(value | u64::from(status));
             }

@@ -1,4 +1,4 @@
-//! A handover loses no part of a scheduled run: it repeats a run whose gate it has cut, and stalls alone cut off no run.
+//! A handover loses no part of a run: it repeats a run whose gate it has cut, and stalls alone cut off no run.
 
 use std::cell::{Cell, RefCell};
 use std::future::pending;
@@ -72,6 +72,42 @@ fn a_run_is_repeated_if_its_gate_has_ended_before_its_input() {
             service.at(25_000).await;
             assert_eq!(attempts.get(), expected, "{work:?}");
             service.assert_logged("closed its gate before the input ended", expected - 1);
+        });
+    }
+}
+
+/// The stop arrives during the fourth item. The status is the number of the attempt.
+#[test]
+fn a_job_that_runs_once_has_no_status_if_its_gate_has_ended_before_its_input() {
+    use Work::{DropsGate, Sends};
+    let (repeated, complete) = ([None, Some(2)], [Some(1); 2]);
+    for (work, expected) in [
+        (Sends(5), repeated),
+        (Sends(4), complete),
+        (DropsGate, complete),
+    ] {
+        Service::run(async |service| {
+            let (attempts, statuses) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Vec::new())));
+            for _ in 0..2 {
+                let (attempts, statuses) = (Rc::clone(&attempts), Rc::clone(&statuses));
+                service.start_with(async move |replica, stop| {
+                    let job = async |term| {
+                        attempts.update(|it| it + 1);
+                        work.run(term).await;
+                        Ok(Some(attempts.get()))
+                    };
+                    let status = replica.run_once(job, stop).await.unwrap();
+                    statuses.borrow_mut().push(status);
+                });
+            }
+            while attempts.get() == 0 {
+                sleep(Duration::from_millis(10)).await;
+            }
+            sleep(Duration::from_millis(3_200)).await;
+            service.stop(service.leader());
+            sleep(secs(20)).await;
+            assert_eq!(statuses.take(), expected, "{work:?}");
+            service.assert_logged("closed its gate", usize::from(expected == repeated));
         });
     }
 }

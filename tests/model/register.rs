@@ -416,6 +416,23 @@ fn a_leader_drains_safely_on_a_slow_register_and_does_not_release_into_an_outage
     });
 }
 
+/// Case 24. The second fault can hit every step from the leader's own drain timeout until both replicas have left.
+#[test]
+fn a_stopping_leader_safely_outlasts_a_share_that_no_successor_would_renew() {
+    check(Bounds {
+        name: "register-outlasted-share",
+        first: if is_large() { 100 * MS } else { 20 * MS },
+        quiet: 4_000 * MS,
+        next: 4_000 * MS,
+        lifetime: 30,
+        rates: &[100],
+        begins: &[Fault::StopInTurn],
+        drain_timeout: 4_000,
+        shares: 2,
+        ..two()
+    });
+}
+
 /// The second fault can hit every step of the standby's reads, and of the leader's next attempt.
 #[test]
 fn leases_do_not_overlap_after_the_successor_has_missed_a_handover() {

@@ -64,6 +64,8 @@ pub(super) enum Fault {
     FailHealthInOutage,
     /// The leader loses the register, a standby is told to stop, and time passes until that standby is about to abstain.
     StopUnremoved,
+    /// The leader is told to stop, and its standby so much later that the standby's share drains beyond the leader's drain timeout.
+    StopInTurn,
     /// The leader loses the register, its standby crashes, a newcomer starts, and time passes until the leader is about to release.
     Strand,
     /// A standby is told to stop, and the leader loses the register as in `LoseRegister`, at this one of its next writes.
@@ -86,6 +88,7 @@ impl Fault {
                 | Self::DrainIntoOutage
                 | Self::MissHandover
                 | Self::KeepStalling
+                | Self::StopInTurn
         )
     }
 }
@@ -545,6 +548,24 @@ impl World {
         }
     }
 
+    fn stop_in_turn(&mut self, leader: usize, standby: usize) {
+        let drain = u64::try_from(self.settings.drain_timeout.as_micros()).expect("short");
+        self.call(leader, Some(Input::Stop));
+        self.run(self.now + drain - LONG / 2);
+        self.call(standby, Some(Input::Stop));
+        let mut undisturbed = self.clone();
+        undisturbed.run(self.now + drain - MS);
+        let end = self.clock(standby, self.now + drain - MS);
+        let replica = undisturbed.replicas[standby].iter();
+        if !(replica.flat_map(Election::shares)).any(|(_, _, lease, _)| lease > end) {
+            (self.broken).get_or_insert("the standby's share ends before its drain timeout".into());
+        }
+        undisturbed.run(self.now + drain + 2 * LONG);
+        if !undisturbed.replicas.iter().flatten().all(Election::is_done) {
+            (self.broken).get_or_insert("a replica stays after the last drain".into());
+        }
+    }
+
     fn miss_handover(&mut self, leader: usize, standby: usize) {
         self.fail_job(leader, false);
         let until = self.now + 2 * LONG;
@@ -696,6 +717,7 @@ impl World {
             Fault::DrainIntoOutage => self.drain_slowly(leader, true),
             Fault::MissHandover => self.miss_handover(leader, standby),
             Fault::KeepStalling => self.keep_stalling(leader),
+            Fault::StopInTurn => self.stop_in_turn(leader, standby),
             Fault::StopUnremoved => {
                 self.without_register = Some(leader);
                 self.call(standby, Some(Input::Stop));

@@ -3,9 +3,9 @@
 //! No row is lost, but rows can arrive twice or out of order, so the receiver should deduplicate by id. If Postgres can fail over to an
 //! asynchronous standby, put a UUID into the payload instead, because the sequence then goes back, and new rows reuse published ids.
 //!
-//! A locked row is skipped, and a refused row is retried. If three retries are refused although other rows got through before each, the
-//! row is set aside: it stays in the table, and is tried once a minute, with a warning, until you fix or delete it. Any other error
-//! counts as an outage, so the job fails and is retried.
+//! A locked row is skipped, with a warning if it stays locked. A refused row is retried. If three retries are refused although other rows
+//! got through before each, the row is set aside: it stays in the table, and is tried once a minute, with a warning, until you fix or
+//! delete it. Any other error counts as an outage, so the job fails and is retried.
 //!
 //! `examples/outbox/run` starts three nodes and a temporary Postgres. For a project of your own, copy this file to `src/main.rs`,
 //! and the two SQL files beside `Cargo.toml`. Then run these commands once, with a role that owns the database:
@@ -52,6 +52,8 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of ids that are read at once.
 const PAGE: usize = 1_000;
+/// How often the relay looks for a row that stays locked.
+const LOCK_CHECK: Duration = Duration::from_secs(10);
 /// Limits the memory for refused rows. Further ones are retried in every pass.
 const MAX_REFUSALS: usize = 10_000;
 
@@ -125,6 +127,7 @@ async fn relay(database: &tokio_postgres::Config, term: Term, cursor: &mut i64) 
     // The refusals of this pass over the table, and of the previous one. A row that has vanished is not carried over.
     let (mut refusals, mut previous) = (HashMap::new(), HashMap::<i64, Refusal>::new());
     let mut delivered = 0;
+    let (mut checked_at, mut oldest) = (Instant::now(), None);
     // When a handover begins, the current row commits and no new one starts.
     while !term.is_ending() {
         let ids = within(TIMEOUT, ids_after(&client, *cursor)).await;
@@ -154,6 +157,14 @@ async fn relay(database: &tokio_postgres::Config, term: Term, cursor: &mut i64) 
         if ids.len() < PAGE {
             // The next pass finds the refused rows, and those that have committed out of order.
             (*cursor, previous) = (i64::MIN, mem::take(&mut refusals));
+            if checked_at.elapsed() >= LOCK_CHECK {
+                let found = within(TIMEOUT, oldest_except(&client, &previous)).await;
+                let found = found.context("cannot read the outbox")?;
+                if let Some(id) = found.filter(|_| found == oldest) {
+                    tracing::warn!("row {id} is skipped while another transaction locks it");
+                }
+                (checked_at, oldest) = (Instant::now(), found);
+            }
             time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -215,13 +226,26 @@ async fn ids_after(client: &Client, cursor: i64) -> Result<Vec<i64>> {
         "set transaction isolation level read committed; {SERVER_TIMEOUT};
          select id from outbox where id > {cursor} order by id limit {PAGE} for update skip locked"
     );
+    query_ids(client, &query).await
+}
+
+async fn query_ids(client: &Client, query: &str) -> Result<Vec<i64>> {
     let mut ids = Vec::new();
-    for message in client.simple_query(&query).await? {
+    for message in client.simple_query(query).await? {
         if let SimpleQueryMessage::Row(row) = message {
             ids.push(row.try_get(0)?.context("an id is null")?.parse()?);
         }
     }
     Ok(ids)
+}
+
+/// The first row that was not refused. If it outlasts a pass, it is locked.
+async fn oldest_except(client: &Client, refused: &HashMap<i64, Refusal>) -> Result<Option<i64>> {
+    let refused = Vec::from_iter(refused.keys());
+    let query = format!(
+        "{SERVER_TIMEOUT}; select id from outbox where id <> all(array{refused:?}::bigint[]) order by id limit 1"
+    );
+    Ok(query_ids(client, &query).await?.pop())
 }
 
 /// Begins a fenced transaction. It takes the table's lock first, so that `lock_timeout` cannot blame a row for a migration.

@@ -169,7 +169,7 @@ async fn rows_are_set_aside_only_while_other_rows_get_through() {
 
 #[tokio::test]
 async fn locked_rows_are_skipped_and_no_lock_counts_against_a_row() {
-    let Some(relay) = Relay::new().await else {
+    let Some(mut relay) = Relay::new().await else {
         return;
     };
     relay.insert(100, "locked").await;
@@ -186,6 +186,7 @@ async fn locked_rows_are_skipped_and_no_lock_counts_against_a_row() {
         relay.server.log().matches("due to lock timeout").count() >= 4
     })
     .await;
+    relay.wait_for("row 1 is skipped while another transaction locks it");
     drop(blocker);
     relay.wait_until_left(0).await;
     let output = node.output();

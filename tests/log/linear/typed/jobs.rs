@@ -53,8 +53,10 @@ async fn bill(
         let Ok(last) = handle.read(|state| state.invoice).await else {
             return;
         };
-        // The longer pause outlasts a failover.
-        sleep(ms(world.up_to(if world.chance(50) { 800 } else { 5 }))).await;
+        // The longer pause outlasts a failover. It is a fault, because it also exceeds the drain timeout, after which a stopping leader
+        // answers no more requests: see the guide's known limits.
+        let is_stuck = world.chance(50) && world.phase.get() == Phase::Faults;
+        sleep(ms(world.up_to(if is_stuck { 800 } else { 5 }))).await;
         if world.phase.get() == Phase::Over {
             return;
         }

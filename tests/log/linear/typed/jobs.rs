@@ -13,6 +13,9 @@ use super::world::{Event, Phase, Process, World};
 use crate::linear::history::Value;
 use crate::ms;
 
+/// For how many milliseconds a job can be stuck.
+pub(super) const MAX_PAUSE: u64 = 800;
+
 thread_local! {
     /// Identifies the last write of any job. These values lie far above those of the callers.
     pub(super) static LAST_VALUE: Cell<Value> = const { Cell::new(0) };
@@ -56,7 +59,7 @@ async fn bill(
         // The longer pause outlasts a failover. It is a fault, because it also exceeds the drain timeout, after which a stopping leader
         // answers no more requests: see the guide's known limits.
         let is_stuck = world.chance(50) && world.phase.get() == Phase::Faults;
-        sleep(ms(world.up_to(if is_stuck { 800 } else { 5 }))).await;
+        sleep(ms(world.up_to(if is_stuck { MAX_PAUSE } else { 5 }))).await;
         if world.phase.get() == Phase::Over {
             return;
         }

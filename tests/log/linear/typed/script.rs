@@ -10,6 +10,7 @@ use streamraft::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::callers::{call, request};
+use super::jobs::MAX_PAUSE;
 use super::network::MAX_DELAY;
 use super::state::APPLIED;
 use super::world::{Event, Phase, World};
@@ -73,6 +74,7 @@ pub(super) async fn run(world: Rc<World>) {
         sleep(ms(MAX_DELAY)).await;
         catch_up(&world).await;
         world.phase.set(Phase::Stable);
+        sleep(ms(MAX_PAUSE)).await;
         restart_one_by_one(&world).await;
         world.phase.set(Phase::Over);
     };

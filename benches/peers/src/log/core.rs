@@ -57,8 +57,13 @@ impl Nodes {
     pub fn led(nodes: u64) -> Self {
         let now = Instant::now();
         let node = |config: Config<u64>| Node {
-            raft: Replication::new(config.first_term(1), LogLimits::default(), Recovered::default(), now)
-                .expect("good settings"),
+            raft: Replication::new(
+                config.first_term(1),
+                LogLimits::default(),
+                Recovered::default(),
+                now,
+            )
+            .expect("good settings"),
             store: MemoryLog::new(),
             machine: Machine::default(),
             seen: 0,

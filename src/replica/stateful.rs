@@ -27,7 +27,7 @@ impl Shares {
     ///
     /// `load` runs when a share arrives, and requests wait until it has succeeded. `save` runs when the share is about to move, after
     /// its last request and before the next owner loads, every 10 s while the share is in use, and when the share's lease is about to run out. Both receive the number of the
-    /// share and its token. **`save` must be atomic**, because the end of the lease cancels it at any `.await`, and the next owner loads what it has left.
+    /// share and its token. **`save` must be atomic**, because a handover or the end of the lease can cancel it at any `.await`, and the next owner loads what it has left.
     /// [The guide](crate::guide::state) has an example, and describes what happens if either fails.
     pub fn with_state<S, L, V>(
         &self,

@@ -50,7 +50,7 @@ impl<S> Keeper<S> {
         }
         let _held = Arc::clone(&log.owner().jobs.serving().held_states);
         if holds.send_if_modified(|it| it.record(now())) {
-            log!(warn, log, %token, "requests and jobs wait until the state has been saved, because `save` keeps failing or hangs: check its database, and do not restart this replica, which would lose the unsaved changes");
+            log!(warn, log, %token, "requests and jobs wait until the state has been saved, because `save` keeps failing or hangs: check its database before you restart this replica, which loses the unsaved changes unless its last save succeeds");
         }
         self.slot.overdue.ended().await;
         if holds.send_if_modified(|it| it.end().is_some()) {

@@ -1,13 +1,15 @@
-//! The pace of the saves while a state is in service: when one is due, and when it is overdue.
+//! The pace of the saves while a state is in service: when one is due, when it is overdue, and when a handover gives up on it.
 
+use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::activation::Keeper;
+use super::activation::{BoxError, Keeper};
 use crate::config::DRAIN_TIMEOUT;
+use crate::leadership::Term;
 
 /// How often a used state is saved, unless the program has set an interval.
 pub(super) const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
@@ -55,6 +57,21 @@ impl<S> Keeper<S> {
             true => DEFAULT_INTERVAL,
             false => self.save_time(),
         })
+    }
+
+    /// Resolves once a handover should cancel the periodic save that begins now, in favour of the last one. It never does if the
+    /// `previous` save shows that the last one could not finish in time.
+    pub(super) async fn await_hang_in_handover(&self, term: &Term, previous: Duration) -> BoxError {
+        let began = Instant::now();
+        term.watch_ending().await;
+        let limit = self.log.drain_timeout().unwrap_or(DRAIN_TIMEOUT);
+        if previous >= limit {
+            return pending().await;
+        }
+        // The drain began after this save, and must restart before its timeout ends the lease.
+        sleep((limit - limit / 10).saturating_sub(began.elapsed())).await;
+        let time = began.elapsed();
+        format!("the handover has cancelled a save after {time:.1?}, and if that write still arrives before the next load, it can undo the last save: give `save` a timeout in the database").into()
     }
 
     /// A save that takes longer counts as hung.

@@ -1,6 +1,7 @@
-//! A clean stop loses no change, although it must wait for a slow periodic save. A metric shows the states whose saves are overdue.
+//! A clean stop loses no change, although a periodic save is slow or hangs. A metric shows the states whose saves are overdue.
 
 use std::cell::Cell;
+use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ struct Database {
     sum: Cell<u32>,
     saves: Cell<u32>,
     save_time: Duration,
+    /// A save that begins now never returns.
+    hangs: Cell<bool>,
 }
 
 /// A counter, and the part of it that is saved.
@@ -32,6 +35,9 @@ impl Database {
     async fn save(&self, (count, saved): &Counter) {
         let count = count.get();
         self.saves.update(|it| it + 1);
+        if self.hangs.get() {
+            pending::<()>().await;
+        }
         sleep(self.save_time).await;
         self.sum.update(|it| it + count - saved.replace(count));
     }
@@ -75,6 +81,21 @@ async fn add(states: &[Stateful<Counter>]) -> u32 {
 
 #[test]
 fn a_stop_at_the_beginning_of_a_slow_periodic_save_loses_nothing() {
+    stop_during_periodic_save(false, secs(0), secs(32));
+}
+
+#[test]
+fn a_stop_at_the_beginning_of_a_hung_periodic_save_loses_nothing() {
+    stop_during_periodic_save(true, secs(0), secs(35));
+}
+
+#[test]
+fn a_stop_does_not_wait_for_a_periodic_save_that_has_hung_for_long() {
+    stop_during_periodic_save(true, secs(60), secs(18));
+}
+
+/// The stop begins `delay` after the periodic save, and has `time` to save all changes. Each save that does not hang takes 15 s.
+fn stop_during_periodic_save(hangs: bool, delay: Duration, time: Duration) {
     let (shares, leader) = (0..2, 2..3);
     for (replicas, owner, used, stopped) in [
         (1, 0, &shares, 0..1),
@@ -96,13 +117,16 @@ fn a_stop_at_the_beginning_of_a_slow_periodic_save_loses_nothing() {
             let states = &states[owner][used.clone()];
             let mut changes = add(states).await;
             database.saves.set(0);
+            database.hangs.set(hangs);
             while database.saves.get() == 0 {
                 assert_ne!(changes, 0);
                 sleep(secs(1)).await;
             }
             changes += add(states).await;
+            sleep(delay).await;
+            database.hangs.set(false);
             stopped.clone().for_each(|it| service.stop(it));
-            sleep(secs(32)).await;
+            sleep(time).await;
             let lines = service.log.lines();
             assert_eq!(
                 database.sum.get(),
@@ -111,6 +135,24 @@ fn a_stop_at_the_beginning_of_a_slow_periodic_save_loses_nothing() {
             );
         });
     }
+}
+
+#[test]
+fn a_stop_lets_a_periodic_save_finish_if_the_last_one_would_take_too_long() {
+    Service::run(async |service| {
+        let database = Database::new(secs(25));
+        let leader = &start(service, &database)[2..];
+        for at in [5_000, 40_000] {
+            service.at(at).await;
+            assert_eq!(add(leader).await, 1);
+        }
+        // The second save has run for 20 s.
+        service.at(66_000).await;
+        assert_eq!((database.saves.get(), database.sum.get()), (2, 1));
+        service.stop(0);
+        sleep(secs(40)).await;
+        assert_eq!(database.sum.get(), 2);
+    });
 }
 
 #[test]

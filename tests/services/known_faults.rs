@@ -1,7 +1,9 @@
 //! The faults of the library that are known and not fixed. Unlike an allowance, an entry is counted, and must go once its plan passes.
 
 use crate::allowances::Judge;
-use crate::plan::{Event, Plan};
+use crate::ledger::Subject;
+use crate::losses::overdue_times;
+use crate::plan::{Event, Plan, Work};
 use crate::rules::{Quality, Rule, Violation};
 use crate::timeline::{Span, ms};
 use crate::verdict::Tally;
@@ -41,6 +43,24 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
         seed: 62_486_093,
         rule: Quality::PausedShare,
         times: handovers_on_slow_register,
+    },
+    KnownFault {
+        situation: "a scheduled run that hangs, or waits for an overdue save, keeps the job on a degrading host",
+        seed: 53_445_994,
+        rule: Quality::KeptSlowHost,
+        times: stuck_runs,
+    },
+    KnownFault {
+        situation: "with one write per second, a new leader cannot remove its stopped predecessor from the standbys before its lease ends",
+        seed: 53_446_146,
+        rule: Quality::EarlyCut,
+        times: waits_for_second_write,
+    },
+    KnownFault {
+        situation: "a stopping leader whose scheduled run has taken almost 10 s blames the register's rate limit for the whole wait",
+        seed: 53_447_544,
+        rule: Quality::NeedlessWarning,
+        times: tenth_seconds_of_stops,
     },
 ];
 
@@ -94,6 +114,46 @@ fn handovers_on_slow_register(judge: &Judge<'_>) -> Vec<Span> {
         times.extend(ends.map(|end| end.extended(latency * 3)));
     }
     times
+}
+
+/// While a leader's scheduled run is in progress, or may be waiting for its state.
+fn stuck_runs(judge: &Judge<'_>) -> Vec<Span> {
+    let (features, mut times) = (&judge.plan.features, Vec::new());
+    for (id, lease) in judge.timeline.leases_of(None) {
+        times.extend(lease.done(Subject::Schedule).map(|it| it.span));
+        if features.schedule.is_some() && features.jobs_use_state {
+            times.extend(overdue_times(judge.timeline, id, lease));
+        }
+    }
+    times
+}
+
+/// The first second of each lease of a leader, if an earlier leader stops in it.
+fn waits_for_second_write(judge: &Judge<'_>) -> Vec<Span> {
+    let timeline = judge.timeline;
+    let seconds = timeline.leases_of(None).filter_map(|(id, lease)| {
+        let second = Span::at(lease.span.0).extended(ms(1_000));
+        let mut earlier = timeline
+            .leases_of(None)
+            .filter(|it| it.0.0 != id.0 && it.0.2 < id.2);
+        let stops = |pid| {
+            timeline.lives[&pid]
+                .ended_at
+                .is_some_and(|at| second.meets(Span::at(at)))
+        };
+        earlier.any(|it| stops(it.0.0)).then_some(second)
+    });
+    seconds.filter(|_| judge.plan.has_write_limit).collect()
+}
+
+/// When a stopping replica logs what its handover is waiting for.
+fn tenth_seconds_of_stops(judge: &Judge<'_>) -> Vec<Span> {
+    let has_slow_runs = judge.plan.features.schedule == Some(Work::Slow);
+    let stops = (judge.timeline.lives.values()).filter_map(|it| it.asked_to_stop_at);
+    stops
+        .filter(|_| judge.plan.has_write_limit && has_slow_runs)
+        .map(|at| Span::at(at + ms(10_000)).extended(ms(100)))
+        .collect()
 }
 
 impl KnownFault {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::application::SAVE_INTERVAL;
+use crate::executor::Pid;
 use crate::ledger::Subject;
 use crate::plan::{Event, Features, Plan, Target, Work};
 use crate::rules::{Safety, Violation};
@@ -80,11 +81,20 @@ fn is_excused(timeline: &Timeline, lease: &Lease, loss: &Loss) -> bool {
             let has_saved_early = finished
                 .is_some_and(|it| it.outcome == Outcome::Succeeded && it.span.0 >= at)
                 && (loss.written_at >= half_time || has_cut_guard(lease));
-            has_saved_early || idle(half_time) <= MAX_RETRY_PAUSE && is_retrying(lease)
+            let has_tried = cut_off.is_none_or(|it| it.span.0 >= at)
+                || has_slow_saves(timeline, process, lease);
+            has_saved_early || has_tried && idle(half_time) <= MAX_RETRY_PAUSE && is_retrying(lease)
         }
         // A save waits a third of the remaining time for the requests in progress.
         _ => idle(last_moments.0) <= notice(share) * 2 / 5,
     }
+}
+
+/// A handover must cancel a periodic save that hangs, unless the last save could not finish either.
+fn has_slow_saves(timeline: &Timeline, process: Pid, lease: &Lease) -> bool {
+    let mut saves = lease.done(Subject::State);
+    let success = saves.rfind(|it| it.outcome == Outcome::Succeeded);
+    success.is_some_and(|it| it.span.length() >= timeline.lives[&process].drain_timeout)
 }
 
 fn has_cut_guard(lease: &Lease) -> bool {
@@ -171,6 +181,31 @@ fn find_missed_save(timeline: &Timeline, id: &LeaseId, lease: &Lease) -> Option<
     let pause = pauses.into_iter().find(is_long)?;
     let text = format!("{id:?} saved nothing in {pause:?}");
     Some(Violation::new(Safety::MissedSave, text))
+}
+
+#[test]
+fn a_stop_tries_a_last_save_although_a_periodic_one_hangs() {
+    let features = Features {
+        job: QUICK,
+        leader_requests: QUICK,
+        state: QUICK,
+        saves: Some(Work::Hanging),
+        ..Features::default()
+    };
+    let stop = |seed| {
+        let events = [
+            (55, Event::Restart(Target::Leader)),
+            (40, Event::Restart(Target::Leader)),
+        ];
+        let ledger = crate::check(&Plan {
+            seed,
+            ..plan(features.clone(), &events)
+        });
+        ledger
+            .history()
+            .contains("the handover has cancelled a save")
+    };
+    assert!((1..4).map(stop).filter(|it| *it).count() > 0);
 }
 
 #[test]

@@ -38,7 +38,7 @@ impl Judge<'_> {
             let allowed = self.allowed_pauses(key);
             found.extend(self.find_pauses(key, &allowed));
             for (id, lease) in self.timeline.leases_of(key) {
-                found.extend(self.find_early_cut(id, lease, &allowed));
+                found.extend(self.find_early_cuts(id, lease, &allowed));
                 found.extend(self.find_needless_save(id, lease, &allowed));
                 found.extend(self.find_idle_job(id, lease));
             }
@@ -94,8 +94,8 @@ impl Judge<'_> {
     }
 
     /// Work gets the whole drain timeout, unless a fault ends its lease.
-    fn find_early_cut(&self, id: &LeaseId, lease: &Lease, allowed: &[Span]) -> Option<Violation> {
-        let mut cut = lease.work.iter().filter(|it| it.outcome == Outcome::CutOff);
+    fn find_early_cuts(&self, id: &LeaseId, lease: &Lease, allowed: &[Span]) -> Vec<Violation> {
+        let cut = lease.work.iter().filter(|it| it.outcome == Outcome::CutOff);
         let limit = self.timeline.lives[&id.0].drain_timeout;
         let is_early = |it: &&Done| {
             let at = Span::at(it.span.1);
@@ -103,15 +103,20 @@ impl Judge<'_> {
                 Subject::CarelessJob | Subject::Load => true,
                 // A run is told to finish up to three quarters of the drain timeout before the other work.
                 Subject::Schedule => lease.drained_at.is_some_and(|it| at.0 >= it + limit / 5),
+                // A handover cancels a periodic save that has taken nine tenths of the drain timeout (`state.md`).
+                Subject::State if at.0 < lease.span.1 => {
+                    lease.drained_at.is_some_and(|drain| drain <= at.0)
+                        && it.span.length() >= limit * 9 / 10
+                }
                 _ => self.timeline.has_timed_out(id.0, lease),
             };
             !has_had_time && !self.is_victim(id.0, at) && !self.is_disturbed(at, allowed)
         };
-        let cut = cut.find(is_early)?;
-        Some(Violation::new(
-            Quality::EarlyCut,
-            format!("{id:?} cut off {cut:?}"),
-        ))
+        let report = |cut: &Done| {
+            Violation::new(Quality::EarlyCut, format!("{id:?} cut off {cut:?}"))
+                .with_excess(Span::at(cut.span.1))
+        };
+        cut.filter(is_early).map(report).collect()
     }
 
     /// The lease of a state runs so low that it is saved only after a fault. The failover of another replica must not cause that for a share.
@@ -317,16 +322,18 @@ impl Judge<'_> {
         self.timeline.lives.iter().find_map(|(pid, life)| {
             let stop = Span(life.asked_to_stop_at?, life.ended_at?);
             let features = &self.plan.features;
-            // A run waits for the state that it uses.
-            let load = features.state.filter(|_| features.jobs_use_state);
-            let mut work = features.schedule.into_iter().chain(load);
+            // A run waits for the load of the state that it uses, and for an overdue save.
+            let overdue = (features.saves).filter(|it| matches!(it, Work::Broken | Work::Hanging));
+            let state = features.state.filter(|_| features.jobs_use_state);
+            let state = state.into_iter().flat_map(|load| [Some(load), overdue]);
+            let mut work = features.schedule.into_iter().chain(state.flatten());
             let has_slow_runs = features.schedule.is_some() && work.any(|it| it != Work::Quick);
             let drain = life.drain_timeout * if has_slow_runs { 7 } else { 4 } / 4;
             let leases = (self.timeline.leases.iter()).filter(|(id, _)| id.0 == *pid);
             let waits = leases.filter_map(|(_, lease)| {
                 let at = lease.drained_at.filter(|_| stop.meets(lease.span))?;
                 let save = lease.done(Subject::State).rfind(|it| it.span.0 < at)?;
-                (save.outcome != Outcome::CutOff).then(|| Span(at, save.span.1).length())
+                (save.span.1 < lease.span.1).then(|| Span(at, save.span.1).length())
             });
             let drain = drain + waits.max().unwrap_or_default();
             let is_slow = self.timeline.awake(*pid, stop) > drain + EXIT;

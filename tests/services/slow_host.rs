@@ -57,10 +57,12 @@ impl Judge<'_> {
         if self.plan.features.has_shares() || !timeline.lives.keys().any(is_fit) {
             return None;
         }
-        let mut leases = timeline.leases_of(None);
-        let (id, _) = leases.find(|(id, it)| id.0 == host && it.open().meets(late))?;
+        let mut kept = timeline.leases_of(None).filter(|(id, _)| id.0 == host);
+        let (id, first) = kept.find_map(|(id, it)| Some((id, it.open().within(late)?)))?;
+        let last = kept.filter_map(|(_, it)| it.open().within(late)).last();
+        let excess = Span(first.0, last.unwrap_or(first).1);
         let text = format!("{id:?} still worked in {late:?}, after {MAX_LONG_STALLS} long stalls");
-        Some(Violation::new(Quality::KeptSlowHost, text))
+        Some(Violation::new(Quality::KeptSlowHost, text).with_excess(excess))
     }
 }
 

@@ -36,6 +36,7 @@ struct Owed {
     process: Option<Pid>,
     /// The earliest time of the line.
     since: Duration,
+    /// The line contains each of these. A `|` separates alternatives.
     words: Vec<String>,
 }
 
@@ -81,7 +82,7 @@ impl Log {
             ),
             process: Some(process),
             since,
-            words: words_for_cut(Subject::State, share),
+            words: words(&["WARN", "the state was dropped"], share),
         });
     }
 
@@ -202,7 +203,8 @@ impl Log {
             || lines.any(|line| {
                 owed.process.is_none_or(|it| line.process == Some(it))
                     && !line.text.starts_with("VIOLATION")
-                    && owed.words.iter().all(|word| line.text.contains(word))
+                    && (owed.words.iter())
+                        .all(|word| word.split('|').any(|it| line.text.contains(it)))
             })
     }
 }
@@ -247,7 +249,10 @@ fn words_for_cut(subject: Subject, share: Option<u32>) -> Vec<String> {
         Subject::ShareJob => &["WARN", "job was cancel"],
         Subject::Request => &["WARN", "requests"],
         Subject::Load => &["cancel"],
-        Subject::State => &["WARN", "the state was dropped"],
+        Subject::State => &[
+            "WARN",
+            "the state was dropped|the handover has cancelled a save",
+        ],
     };
     words(of_subject, share)
 }

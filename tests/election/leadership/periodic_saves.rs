@@ -306,11 +306,17 @@ const NODES: [Start; 3] = [
 
 /// The periodic save begins after about 10 s, and the stop 3 s later.
 #[tokio::test(start_paused = true)]
-async fn a_stop_gets_its_whole_drain_timeout_after_a_periodic_save_unless_that_hangs() {
+async fn a_stop_gets_its_whole_drain_timeout_after_a_periodic_save_even_if_that_hangs() {
     for (number, start) in NODES.iter().enumerate() {
-        for (save_time, value, most) in [(15, 2, 42), (99, 0, 34)] {
+        for (periodic, last, value, most) in [
+            (15, 15, 2, 42),
+            (19, 19, 2, 49),
+            (99, 1, 2, 31),
+            (99, 19, 2, 49),
+            (99, 99, 0, 50),
+        ] {
             let (database, began) = (Database::default(), Instant::now());
-            database.save_time.set(save_time * SECOND);
+            database.save_time.set(periodic * SECOND);
             let (view, node) = start(13 * SECOND);
             let (counter, job) = view.with_state(
                 async |_| Ok(Cell::new(0)),
@@ -321,11 +327,13 @@ async fn a_stop_gets_its_whole_drain_timeout_after_a_periodic_save_unless_that_h
                     sleep(6 * SECOND).await;
                     guard(&counter).await.unwrap().state().update(|it| it + 1);
                 }
+                database.save_time.set(last * SECOND);
                 pending::<()>().await;
             };
             tokio::select! { () = node => {}, _ = async { tokio::join!(job, requests) } => {} }
-            assert_eq!(database.value.get(), value, "node {number}");
-            assert!(began.elapsed() < most * SECOND, "node {number}");
+            let case = format!("node {number}, saves of {periodic} and {last} s");
+            assert_eq!(database.value.get(), value, "{case}");
+            assert!(began.elapsed() < most * SECOND, "{case}");
         }
     }
 }

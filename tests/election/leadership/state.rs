@@ -162,7 +162,7 @@ async fn a_hanging_load_is_reported_and_does_not_delay_a_handover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hanging_save_is_reported_and_neither_cancelled_nor_overlapped() {
+async fn a_hanging_save_is_reported_and_only_a_handover_cancels_it() {
     let database = Database::default();
     let log = run(&database, async |manual, counter| {
         add_after(guard(&counter).await, SECOND).await;
@@ -172,17 +172,18 @@ async fn a_hanging_save_is_reported_and_neither_cancelled_nor_overlapped() {
         // Any further call would succeed, and the first one could then overwrite it.
         database.hangs.set(false);
         add_after(guard(&counter).await, 40 * SECOND).await;
-        assert!(!manual.hand_over(DRAIN).await);
+        assert_eq!(*database.saves.borrow(), [0; 0]);
+        assert!(manual.hand_over(DRAIN).await);
         sleep(SECOND).await;
     })
     .await;
-    assert_eq!(*database.saves.borrow(), [0; 0]);
+    assert_eq!(*database.saves.borrow(), [2]);
     let texts = [
         "saving after 10s",
         "saving after 20s",
         "saving after 40s",
         "requests and jobs wait",
-        "was dropped",
+        "the handover has cancelled",
     ];
     assert_eq!(texts.map(|it| log.count(it)), [1; 5], "{:#?}", log.lines());
     assert_eq!(log.count("WARN"), 5, "{:#?}", log.lines());

@@ -86,7 +86,7 @@ fn a_stop_at_the_beginning_of_a_slow_periodic_save_loses_nothing() {
 
 #[test]
 fn a_stop_at_the_beginning_of_a_hung_periodic_save_loses_nothing() {
-    stop_during_periodic_save(true, secs(0), secs(35));
+    stop_during_periodic_save(true, secs(0), secs(38));
 }
 
 #[test]

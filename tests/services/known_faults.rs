@@ -116,11 +116,12 @@ fn handovers_on_slow_register(judge: &Judge<'_>) -> Vec<Span> {
     times
 }
 
-/// While a leader's scheduled run is in progress, or may be waiting for its state.
+/// While a leader's scheduled run of at least 10 s is in progress, or may be waiting for its state.
 fn stuck_runs(judge: &Judge<'_>) -> Vec<Span> {
     let (features, mut times) = (&judge.plan.features, Vec::new());
     for (id, lease) in judge.timeline.leases_of(None) {
-        times.extend(lease.done(Subject::Schedule).map(|it| it.span));
+        let runs = lease.done(Subject::Schedule).map(|it| it.span);
+        times.extend(runs.filter(|it| it.length() >= ms(10_000)));
         if features.schedule.is_some() && features.jobs_use_state {
             times.extend(overdue_times(judge.timeline, id, lease));
         }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::application::SAVE_INTERVAL;
-use crate::executor::Pid;
 use crate::ledger::Subject;
 use crate::plan::{Event, Features, Plan, Target, Work};
 use crate::rules::{Safety, Violation};
@@ -17,7 +16,7 @@ const MAX_RETRY_PAUSE: Duration = ms(2_010);
 const DEFAULT_INTERVAL: Duration = ms(10_000);
 
 /// A save may take this long, or the drain timeout if that is longer.
-const SAVE_TIME: Duration = ms(20_000);
+pub(crate) const SAVE_TIME: Duration = ms(20_000);
 
 /// How long before its end a lease is seen to expire: that of the leader, or that of a share.
 pub(crate) fn notice(share: Option<u32>) -> Duration {
@@ -81,20 +80,13 @@ fn is_excused(timeline: &Timeline, lease: &Lease, loss: &Loss) -> bool {
             let has_saved_early = finished
                 .is_some_and(|it| it.outcome == Outcome::Succeeded && it.span.0 >= at)
                 && (loss.written_at >= half_time || has_cut_guard(lease));
-            let has_tried = cut_off.is_none_or(|it| it.span.0 >= at)
-                || has_slow_saves(timeline, process, lease);
+            // A periodic save that hangs must make way for the last one.
+            let has_tried = cut_off.is_none_or(|it| it.span.0 >= at);
             has_saved_early || has_tried && idle(half_time) <= MAX_RETRY_PAUSE && is_retrying(lease)
         }
         // A save waits a third of the remaining time for the requests in progress.
         _ => idle(last_moments.0) <= notice(share) * 2 / 5,
     }
-}
-
-/// A handover must cancel a periodic save that hangs, unless the last save could not finish either.
-fn has_slow_saves(timeline: &Timeline, process: Pid, lease: &Lease) -> bool {
-    let mut saves = lease.done(Subject::State);
-    let success = saves.rfind(|it| it.outcome == Outcome::Succeeded);
-    success.is_some_and(|it| it.span.length() >= timeline.lives[&process].drain_timeout)
 }
 
 fn has_cut_guard(lease: &Lease) -> bool {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::allowances::{HOLD, Judge, OUTAGE_TOLERANCE, POLL, PROMISE, SETTLING};
 use crate::executor::Pid;
 use crate::ledger::Subject;
-use crate::losses::{notice, overdue_times};
+use crate::losses::{SAVE_TIME, notice, overdue_times};
 use crate::plan::{Event, KEYS, Work};
 use crate::register::Outage;
 use crate::rules::{Quality, Safety, Violation};
@@ -103,11 +103,11 @@ impl Judge<'_> {
                 Subject::CarelessJob | Subject::Load => true,
                 // A run is told to finish up to three quarters of the drain timeout before the other work.
                 Subject::Schedule => lease.drained_at.is_some_and(|it| at.0 >= it + limit / 5),
-                // A handover cancels a periodic save that has taken nine tenths of the drain timeout (`state.md`).
-                Subject::State if at.0 < lease.span.1 => {
-                    lease.drained_at.is_some_and(|drain| drain <= at.0)
-                        && it.span.length() >= limit * 9 / 10
-                }
+                // A handover cancels a periodic save at the drain timeout, or once it has hung for long (`state.md`).
+                Subject::State if at.0 < lease.span.1 => lease.drained_at.is_some_and(|drain| {
+                    let has_hung = it.span.length() >= SAVE_TIME.max(limit) * 2;
+                    it.span.0 <= drain && (at.0 >= drain + limit || at.0 >= drain && has_hung)
+                }),
                 _ => self.timeline.has_timed_out(id.0, lease),
             };
             !has_had_time && !self.is_victim(id.0, at) && !self.is_disturbed(at, allowed)

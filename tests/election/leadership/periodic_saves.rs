@@ -310,10 +310,11 @@ async fn a_stop_gets_its_whole_drain_timeout_after_a_periodic_save_even_if_that_
     for (number, start) in NODES.iter().enumerate() {
         for (periodic, last, value, most) in [
             (15, 15, 2, 42),
-            (19, 19, 2, 49),
-            (99, 1, 2, 31),
-            (99, 19, 2, 49),
-            (99, 99, 0, 50),
+            (19, 19, 2, 50),
+            (22, 99, 1, 54),
+            (99, 1, 2, 35),
+            (99, 19, 2, 54),
+            (99, 99, 0, 54),
         ] {
             let (database, began) = (Database::default(), Instant::now());
             database.save_time.set(periodic * SECOND);
@@ -335,5 +336,25 @@ async fn a_stop_gets_its_whole_drain_timeout_after_a_periodic_save_even_if_that_
             assert_eq!(database.value.get(), value, "{case}");
             assert!(began.elapsed() < most * SECOND, "{case}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handover_cancels_a_hung_save_also_after_a_slow_one_or_without_a_drain_timeout() {
+    for (previous, drain_timeout, most) in [(21, DRAIN, 21), (0, Duration::MAX, 240)] {
+        let database = Database::default();
+        let log = database.run(1, async |manuals, shares| {
+            let counter = shares.get(0).unwrap();
+            for (save_time, wait) in [(previous, 35), (9_999, 15)] {
+                database.save_time.set(save_time * SECOND);
+                guard(counter).await.unwrap().state().update(|it| it + 1);
+                sleep(wait * SECOND).await;
+            }
+            database.save_time.set(Duration::ZERO);
+            let handover = timeout(most * SECOND, manuals[0].hand_over(drain_timeout));
+            assert_eq!(handover.await, Ok(true));
+        });
+        assert_eq!(log.await.count("has cancelled a save"), 1);
+        assert_eq!(database.value.get(), 2);
     }
 }

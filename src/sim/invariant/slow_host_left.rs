@@ -15,7 +15,7 @@ pub(in crate::sim) const MAX_LONG_STALLS: u32 = 10;
 /// A simulated leader drains until its timeout, so the check needs a `drain_timeout` of at most this many leases.
 pub(in crate::sim) const MAX_DRAIN_LEASES: u32 = 4;
 
-/// A healthy node that could take over from this leader. With voters, a quorum must remain even if that node then fails.
+/// A healthy node that could take over from this leader. With voters, it must stay one, and a quorum must remain even if it then fails.
 fn healthy_successor<'a, P: Protocol>(
     world: &'a World<P>,
     leader: &P::Id,
@@ -29,7 +29,8 @@ fn healthy_successor<'a, P: Protocol>(
     let can_lead =
         |id: &&P::Id| !world.is_passive(id) && world.election(id, 0).is_none_or(Election::can_lead);
     let is_healthy = others().count() > voters.len() / 2 && !world.calm_for().is_zero();
-    others().find(can_lead).filter(|_| is_healthy)
+    let stays = |id: &&P::Id| voters.is_empty() || state.target().contains(id);
+    others().filter(stays).find(can_lead).filter(|_| is_healthy)
 }
 
 /// After [`MAX_LONG_STALLS`], a degrading host holds no lease, unless the work has nowhere else to go.

@@ -180,6 +180,14 @@ fn no_random_fault_breaks_an_invariant_while_leases_vary() {
     });
 }
 
+/// The new list names only the leader and a node that never starts, so the change waits, and all other voters are about to leave.
+#[test]
+fn a_degrading_leader_may_stay_if_no_other_voter_does() {
+    let seed = 211_569_943;
+    let summary = random::cluster(seed).config(short).run(seed).unwrap();
+    assert!(summary.faults.contains_key("degrade"));
+}
+
 #[test]
 fn nodes_that_stand_still_at_different_times_keep_their_leader() {
     let nodes = Cluster::elections(1..=3)

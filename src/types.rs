@@ -9,4 +9,6 @@ pub(crate) mod message;
 #[cfg(feature = "serde")]
 pub(crate) mod shared;
 pub(crate) mod state;
+#[cfg(any(feature = "codec", feature = "file", feature = "raft-redb"))]
+pub(crate) mod unreadable;
 pub(crate) mod wall_clock;

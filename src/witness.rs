@@ -25,6 +25,7 @@ use crate::runtime::clock::{Alarm, now, seed};
 use crate::types::id::{Id, NodeId};
 use crate::types::id_check::{check_id, check_state};
 use crate::types::message::Message;
+use crate::types::unreadable::reason;
 use voter::{Action, Content, Outcome, Voter};
 
 /// The first byte of a register: its format version. The cluster's name follows in every version.
@@ -206,7 +207,10 @@ where
     if let Some((leader, _)) = &content.promised {
         check_id(leader)?;
     }
-    Ok(postcard::to_extend(&(cluster, content), vec![FORM])?)
+    Ok(postcard::serialize_with_flavor(
+        &(cluster, content),
+        vec![FORM],
+    )?)
 }
 
 fn decode<I: Id + DeserializeOwned>(cluster: &str, value: &[u8]) -> Result<Content<I>, BoxError> {
@@ -231,7 +235,8 @@ fn decode<I: Id + DeserializeOwned>(cluster: &str, value: &[u8]) -> Result<Conte
         );
         return Err(error.into());
     }
-    let (_, _, content): (u8, &str, Content<I>) = postcard::from_bytes(value)?;
+    let (_, _, content): (u8, &str, Content<I>) =
+        postcard::from_bytes(value).map_err(|error| reason(&error))?;
     Ok(content)
 }
 

@@ -1,8 +1,10 @@
 //! The state machine. It applies the entries of the log to the keys, the values and the sessions of clients.
 
+use std::convert::Infallible;
 use std::fmt;
 
 use axum::body::Bytes;
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::{Deserialize, Serialize};
 use streamraft::raft::{Entry, SessionError, SessionLimits, SessionRequest, Sessions};
 
@@ -24,6 +26,9 @@ const FORM: u8 = 1;
 /// The newest rules of this release. Under rules 1, sessions and values get ids that no other life of the cluster gives again. A release
 /// that changes the effect of a command raises this number, and asks [`Sessions::rules`] for each command.
 pub(crate) const RULES: u32 = 1;
+
+/// The error of encoding into a vector.
+pub(crate) type EncodeError = SerializerError<Infallible, Infallible>;
 
 /// The state, and the index of the last entry in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,13 +55,13 @@ fn limits() -> SessionLimits {
 }
 
 /// The entry of a change without a session.
-pub(crate) fn plain(ticket: Ticket, change: &Change) -> Result<Bytes, postcard::Error> {
-    Ok(postcard::to_extend(&(ticket, change), vec![PLAIN])?.into())
+pub(crate) fn plain(ticket: Ticket, change: &Change) -> Result<Bytes, EncodeError> {
+    Ok(postcard::serialize_with_flavor(&(ticket, change), vec![PLAIN])?.into())
 }
 
 /// The data of a change in a session. Such a change runs once, even if it is proposed again.
-pub(crate) fn once(change: &Change) -> Result<Vec<u8>, postcard::Error> {
-    postcard::to_extend(change, Vec::new())
+pub(crate) fn once(change: &Change) -> Result<Vec<u8>, EncodeError> {
+    postcard::to_vec(change)
 }
 
 impl Machine {
@@ -90,9 +95,9 @@ impl Machine {
     }
 
     /// Encodes the whole state.
-    pub(crate) fn snapshot(&self) -> Result<Bytes, postcard::Error> {
+    pub(crate) fn snapshot(&self) -> Result<Bytes, EncodeError> {
         let parts = (self.applied, &self.values, self.sessions.encode());
-        Ok(postcard::to_extend(&parts, vec![FORM])?.into())
+        Ok(postcard::serialize_with_flavor(&parts, vec![FORM])?.into())
     }
 
     /// Decodes the bytes of [`snapshot`](Self::snapshot).
@@ -113,8 +118,8 @@ impl Machine {
 
 fn run(values: &mut Values, index: u64, data: &[u8]) -> Result<Bytes, Unreadable> {
     let outcome = values.apply(index, read(data)?);
-    let answer = postcard::to_extend(&outcome, Vec::new());
-    Ok(answer.map_err(Unreadable::Content)?.into())
+    let answer = postcard::to_vec(&outcome);
+    Ok(answer.map_err(Unreadable::Answer)?.into())
 }
 
 /// Decodes a value that must fill all of these bytes.
@@ -131,7 +136,8 @@ fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Unreadable> {
 pub(crate) enum Unreadable {
     Empty,
     Form(u8),
-    Content(postcard::Error),
+    Content(DeserializerError<UnexpectedEnd, Infallible>),
+    Answer(EncodeError),
     Rest(usize),
     Sessions(SessionError),
 }
@@ -141,7 +147,8 @@ impl fmt::Display for Unreadable {
         match self {
             Self::Empty => f.write_str("it is empty"),
             Self::Form(form) => write!(f, "its format is {form}, but this program reads {FORM}"),
-            Self::Content(error) => error.fmt(f),
+            Self::Content(error) => write!(f, "postcard cannot decode it: {error:?}"),
+            Self::Answer(error) => write!(f, "postcard cannot encode its answer: {error}"),
             Self::Rest(len) => write!(f, "there are {len} extra bytes at its end"),
             Self::Sessions(error) => error.fmt(f),
         }

@@ -16,7 +16,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::Failure;
-use super::machine::{Machine, Ticket, once, plain};
+use super::machine::{EncodeError, Machine, Ticket, once, plain};
 use super::snapshots::{Growth, Snapshots};
 use super::values::{Change, Outcome};
 
@@ -132,15 +132,15 @@ impl Replica {
 #[derive(Debug)]
 pub(crate) enum ChangeError {
     /// The change was not proposed, because it could not be encoded.
-    Form(postcard::Error),
+    Form(EncodeError),
     /// The log refused the change, or its outcome is unknown.
     Client(ClientError<u64>),
     /// The change is in the log, but it was not made, or its outcome is no longer stored.
     Session(SessionError),
 }
 
-impl From<postcard::Error> for ChangeError {
-    fn from(error: postcard::Error) -> Self {
+impl From<EncodeError> for ChangeError {
+    fn from(error: EncodeError) -> Self {
         Self::Form(error)
     }
 }

@@ -3,15 +3,17 @@
 //!
 //! Absent here: what a body says.
 
+use std::convert::Infallible;
 use std::fmt;
 
 use bytes::{Buf, BytesMut};
 use postcard::ser_flavors::Flavor;
-use postcard::{Deserializer, Error as Postcard, Serializer};
+use postcard::{DecodeError, Deserializer};
 use serde::{Deserialize, Serialize};
 
 use super::WIRE_VERSION;
 use super::error::CodecError;
+use crate::types::unreadable::{self, Unreadable};
 
 /// The size of a frame's length prefix, in bytes.
 pub(super) const LEN_BYTES: usize = 4;
@@ -145,11 +147,7 @@ impl Writer<'_> {
     /// [`CodecError::NotSendable`] if the value does not serialize, such as a sequence of unknown length.
     #[inline]
     pub fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), CodecError> {
-        let output = PostcardOutput(self);
-        match value.serialize(&mut Serializer { output }) {
-            Ok(()) => Ok(()),
-            Err(error) => Err(not_sendable(&error)),
-        }
+        postcard::serialize_with_flavor(value, PostcardOutput(self)).map_err(|_| not_sendable())
     }
 
     /// Returns the version of the frame, in the format of [`WIRE_VERSION`]. It is the highest version that both this
@@ -256,9 +254,11 @@ struct PostcardOutput<'a, 'b>(&'a mut Writer<'b>);
 
 impl Flavor for PostcardOutput<'_, '_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         // Most calls write one byte. A constant length avoids a call of `memcpy`.
         match data {
             [byte] => self.0.bytes(&[*byte]),
@@ -268,12 +268,12 @@ impl Flavor for PostcardOutput<'_, '_> {
     }
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.bytes(&[byte]);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }
@@ -360,7 +360,7 @@ impl<'a> Reader<'a> {
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
         let Some((array, rest)) = self.rest.split_first_chunk() else {
             self.rest();
-            return Err(self.malformed(reason(&Postcard::DeserializeUnexpectedEnd)));
+            return Err(self.malformed(ENDS_EARLY));
         };
         self.rest = rest;
         Ok(*array)
@@ -417,7 +417,7 @@ impl<'a> Reader<'a> {
 }
 
 /// The first value, and the bytes after it.
-fn value<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> (Result<T, Postcard>, &'a [u8]) {
+fn value<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> (Result<T, Unreadable>, &'a [u8]) {
     let mut input = Deserializer::from_bytes(bytes);
     let value = T::deserialize(&mut input);
     (value, input.finalize().unwrap_or_default())
@@ -429,24 +429,19 @@ fn malformed(reason: &'static str, offset: usize) -> CodecError {
 }
 
 #[cold]
-fn not_sendable(error: &Postcard) -> CodecError {
+fn not_sendable() -> CodecError {
     CodecError::NotSendable {
-        reason: reason(error),
+        reason: "its type does not serialize",
     }
 }
 
-/// The reason why bytes or a value are refused. postcard's own texts describe its inner workings.
-fn reason(error: &Postcard) -> &'static str {
+const ENDS_EARLY: &str = "the frame ends inside a field";
+
+/// The reason why the bytes of a frame are refused.
+fn reason(error: &Unreadable) -> &'static str {
     match error {
-        Postcard::DeserializeUnexpectedEnd => "the frame ends inside a field",
-        Postcard::DeserializeBadVarint => "an integer is out of range",
-        Postcard::DeserializeBadBool => "a bool is neither 0 nor 1",
-        Postcard::DeserializeBadOption => "an option is neither 0 nor 1",
-        Postcard::DeserializeBadUtf8 | Postcard::DeserializeBadChar => "a string is not UTF-8",
-        Postcard::SerdeDeCustom => "a value is invalid, such as a node id with a space",
-        Postcard::SerializeSeqLengthUnknown
-        | Postcard::SerdeSerCustom
-        | Postcard::CollectStrError => "its type does not serialize",
-        _ => "a value has an unsupported form",
+        Unreadable::Decode(DecodeError::Pop(_)) => ENDS_EARLY,
+        Unreadable::Custom(_) => "a value is invalid, such as a node id with a space",
+        _ => unreadable::reason(error),
     }
 }

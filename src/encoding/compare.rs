@@ -100,7 +100,7 @@ impl<'a> Comparison<'a> {
                     // With aliases, the position of a name is not that of its field.
                     let has_no_aliases = names.len() == read || names.len() == stored;
                     let named = names.iter().position(|it| *it == name);
-                    let unmoved = Some(at).filter(|_| stored == read || stored == names.len());
+                    let unmoved = (stored == read || stored == names.len()).then_some(at);
                     let Some(slot) = named.filter(|_| has_no_aliases).or(unmoved) else {
                         continue;
                     };

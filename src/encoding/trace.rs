@@ -19,6 +19,8 @@ use serde::de::{
     SeqAccess, VariantAccess, Visitor,
 };
 
+use crate::types::unreadable::Unreadable;
+
 /// Deeper parts are decoded without a trace, so that a deep value needs little more stack than with postcard alone.
 const MAX_DEPTH: usize = 256;
 
@@ -67,7 +69,7 @@ impl Trace {
     pub(super) fn decode<'a, T: DeserializeOwned>(
         bytes: &'a [u8],
         skipped: &[&'static str],
-    ) -> (Self, postcard::Result<(T, &'a [u8])>) {
+    ) -> (Self, Result<(T, &'a [u8]), Unreadable>) {
         let mut trace = Self {
             skipped: skipped.to_vec(),
             ..Self::default()
@@ -87,7 +89,10 @@ impl Trace {
         !trace.lacks_variant
     }
 
-    fn run<'a, T: DeserializeOwned>(&mut self, bytes: &'a [u8]) -> postcard::Result<(T, &'a [u8])> {
+    fn run<'a, T: DeserializeOwned>(
+        &mut self,
+        bytes: &'a [u8],
+    ) -> Result<(T, &'a [u8]), Unreadable> {
         self.parts.push(Part::default());
         let mut input = postcard::Deserializer::from_bytes(bytes);
         let at = Cursor {

@@ -150,7 +150,7 @@ impl Lease {
             let extend = |before| (before != OVER).then_some(end);
             let _ = self
                 .end
-                .fetch_update(Ordering::AcqRel, Ordering::Acquire, extend);
+                .try_update(Ordering::AcqRel, Ordering::Acquire, extend);
             if lease.is_none() {
                 on_end(Token(shown));
             }

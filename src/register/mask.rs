@@ -76,11 +76,11 @@ fn in_user_info(address: &str) -> Option<&str> {
     });
     let Some((password, _)) = after_user.rsplit_once('@') else {
         // `user:password/database`: the host was left out.
-        return Some(after_user).filter(|_| !has_valid_ports && scheme != "file");
+        return (!has_valid_ports && scheme != "file").then_some(after_user);
     };
     let is_whole = !password.contains(['@', '=']);
     let is_option = has_valid_ports && !password.contains('@') && ends_in_option(password);
-    Some(password).filter(|_| !(scheme.starts_with("postgres") && (is_whole || is_option)))
+    (!(scheme.starts_with("postgres") && (is_whole || is_option))).then_some(password)
 }
 
 /// The passwords of URLs in options, such as `endpoint` and `proxy_url`.
@@ -90,7 +90,7 @@ fn in_nested_urls(address: &str) -> impl Iterator<Item = &str> {
         let (user_info, _) = url.split_once("://")?.1.rsplit_once('@')?;
         let (user, password) = user_info.split_once(':')?;
         let is_port = password.split(['/', '&']).next()?.parse::<u16>().is_ok();
-        Some(password).filter(|_| !(user.contains('&') || is_port && password.contains('&')))
+        (!(user.contains('&') || is_port && password.contains('&'))).then_some(password)
     })
 }
 

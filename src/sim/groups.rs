@@ -236,7 +236,7 @@ impl<I: Id> Cluster<Election<I>> {
                 return Some((Some(group), None));
             }
             let command = random_command(rng, ids)?;
-            let group = Some(group).filter(|_| !rng.chance(200));
+            let group = (!rng.chance(200)).then_some(group);
             Some((group, Some(command)))
         };
         // A request, a reply and an attachment per group, a shared heartbeat and its answer.

@@ -168,7 +168,7 @@ impl<I: Id> LogNode<I> {
     /// The entry at an index, if it is in the log or is the last entry before the log.
     pub(super) fn held(&self, index: u64) -> Option<Held> {
         let Some(after) = index.checked_sub(self.base() + 1) else {
-            return Some(self.base).filter(|_| index == self.base());
+            return (index == self.base()).then_some(self.base);
         };
         self.held.get(usize::try_from(after).ok()?).copied()
     }

@@ -31,7 +31,7 @@ pub(super) fn encode<I: Serialize>(
     node_id: &I,
     state: &HardState<I>,
 ) -> Option<Vec<u8>> {
-    let body = postcard::to_extend(&(cluster, node_id, state), Vec::new()).ok()?;
+    let body = postcard::to_vec(&(cluster, node_id, state)).ok()?;
     let len = u32::try_from(body.len()).ok()?.to_be_bytes();
     let sum = checksum(VERSION, len, &body).to_be_bytes();
     Some([&MAGIC[..], &[VERSION], &len, &sum, &body].concat())

@@ -14,7 +14,7 @@ use crate::types::membership::Membership;
 /// Returns the reason if the id does not read back equal.
 pub(crate) fn check_id<I: Id + Serialize + DeserializeOwned>(id: &I) -> Result<(), String> {
     // Other data follows an id. An id that reads too few or too many bytes shifts its second copy or the last byte.
-    let bytes = postcard::to_extend(&(id, id, u8::MAX), Vec::new());
+    let bytes = postcard::to_vec(&(id, id, u8::MAX));
     let fault = match bytes
         .as_deref()
         .map(postcard::take_from_bytes::<(I, I, u8)>)

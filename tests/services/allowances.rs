@@ -239,8 +239,8 @@ impl Judge<'_> {
             Event::Outage(Outage::Throttles, _)
             | Event::SlowRegister(..)
             | Event::LoseRegister(..) => None,
-            Event::Outage(..) => Some(Span(began + OUTAGE_TOLERANCE, ended + SETTLING + hold))
-                .filter(|_| ended + SETTLING > began + OUTAGE_TOLERANCE),
+            Event::Outage(..) => (ended + SETTLING > began + OUTAGE_TOLERANCE)
+                .then_some(Span(began + OUTAGE_TOLERANCE, ended + SETTLING + hold)),
             // A leader that is cut off may keep the record, and all other replicas then lose their shares.
             Event::Partition(..) if leads => Some(failover),
             // A slow failover outlasts the lease of all shares.

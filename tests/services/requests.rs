@@ -128,7 +128,7 @@ pub(crate) async fn clients(world: Rc<World>) {
             continue;
         };
         let second = world.random(|rng| rng.random_range(0..KEYS));
-        let second = Some(second).filter(|_| features.nests && key.is_some());
+        let second = (features.nests && key.is_some()).then_some(second);
         let began = world.ledger.now();
         let (own, request) = (Rc::clone(&world), Request { key, second, began });
         world.executor.spawn(None, async move {

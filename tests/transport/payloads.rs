@@ -459,7 +459,7 @@ fn a_group_message_is_encoded_as_its_key_then_the_message() {
         message.term = term;
         let whole = encoded((key.clone(), message.clone()));
         let mut expected = vec![WIRE_VERSION];
-        expected.extend(postcard::to_extend(&key, Vec::new()).unwrap());
+        expected.extend(postcard::to_vec(&key).unwrap());
         expected.extend_from_slice(&encoded(message.clone())[5..]);
         assert_eq!(&whole[4..], &expected[..]);
         assert_eq!(decoded(&whole).unwrap(), Some((key, message)));

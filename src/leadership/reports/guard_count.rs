@@ -17,9 +17,7 @@ impl GuardCount {
     /// Forgets all guards. Call it before a new token becomes visible.
     pub(crate) fn reset(&self) {
         let next = |value: u64| Some((value | COUNT).wrapping_add(1));
-        let _ = self
-            .0
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, next);
+        let _ = self.0.try_update(Ordering::AcqRel, Ordering::Acquire, next);
     }
 
     pub(crate) fn add(&self) -> Generation {
@@ -43,9 +41,7 @@ impl GuardCount {
     /// Returns the count before the change, unless the lease has been replaced.
     fn update(&self, of: Generation, change: fn(u64) -> u64) -> Option<u64> {
         let next = |value: u64| (value & !COUNT == of.0).then(|| change(value));
-        let before = self
-            .0
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, next);
+        let before = self.0.try_update(Ordering::AcqRel, Ordering::Acquire, next);
         Some(before.ok()? & COUNT)
     }
 }

@@ -231,7 +231,7 @@ impl<I: Id> WriteBehind<I> {
     /// Decides whether the store has room for a snapshot that this node begins to write. The decision holds for all its parts.
     pub(super) fn check_room_for(&mut self, snapshot: Snapshot) {
         let fits = self.load.room_left.is_none_or(|room| snapshot.len <= room);
-        self.load.too_large = Some(snapshot).filter(|_| !fits);
+        self.load.too_large = (!fits).then_some(snapshot);
     }
 
     /// Records that a flush failed while this snapshot was being written, so that its remaining parts are refused.

@@ -77,7 +77,7 @@ impl Dial<'_> {
         let has_several = addresses.len() > 1;
         let try_address = |address: SocketAddr| async move {
             // Only the name can carry the zone of a link-local address.
-            let ip = Some(address.ip()).filter(|_| !host.name.contains('%'));
+            let ip = (!host.name.contains('%')).then_some(address.ip());
             let connected = self.limit(has_choice || has_several, self.connect(host, ip));
             connected.await.map_err(|failure| match has_several {
                 true => Refusal {

@@ -76,7 +76,7 @@ impl ReplyBudget {
                 .try_acquire_many_owned(self.permits(len))
                 .ok()
         };
-        let spare = Some(&self.spare_bytes).filter(|_| len <= self.max_reply / 64);
+        let spare = (len <= self.max_reply / 64).then_some(&self.spare_bytes);
         let permit = take(&self.free_bytes).or_else(|| take(spare?))?;
         Some(Room(Some(permit)))
     }

@@ -123,7 +123,7 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
     /// One MAC per secret for a connection between these two. With `is_reply`, the MACs are those of the side that was dialled, so
     /// that an attacker cannot answer a hello by echoing it.
     fn macs(&self, dialling: &I, dialled: &I, is_reply: bool) -> Vec<u64> {
-        let text = postcard::to_extend(&(dialling, dialled, is_reply), Vec::new());
+        let text = postcard::to_vec(&(dialling, dialled, is_reply));
         let macs = text.map(|text| {
             self.secrets
                 .iter()

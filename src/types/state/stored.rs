@@ -89,7 +89,7 @@ mod tests {
     use crate::types::state::Request;
 
     fn bytes(value: &impl Serialize) -> Vec<u8> {
-        postcard::to_extend(value, Vec::new()).unwrap()
+        postcard::to_vec(value).unwrap()
     }
 
     /// Small numbers and short lists, so that the bytes of one form look like those of the other as often as possible.

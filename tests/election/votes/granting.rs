@@ -139,7 +139,7 @@ fn a_candidate_with_an_older_membership_gets_an_update_but_no_vote() -> Result<(
         let mut newer = Membership::initial([1, 2, 3]);
         (newer.version.term, newer.version.number) = (5, 4);
         let newer = HardState::new(5, None, newer);
-        quick(config).restore(Some(newer).filter(|_| id == 1))
+        quick(config).restore((id == 1).then_some(newer))
     });
     let mut cluster = nodes.build(3)?;
     cluster.run(ms(150))?;

@@ -191,7 +191,7 @@ async fn an_id_of_any_type_reads_back_equal_or_is_refused() {
         for position in 0..Any::TYPES {
             let (name, value) = Any::one(seed, position);
             let id = Name::Any(Box::new(value));
-            let bytes = postcard::to_extend(&(&id, u64::MAX), Vec::new()).unwrap_or_default();
+            let bytes = postcard::to_vec(&(&id, u64::MAX)).unwrap_or_default();
             // A hello holds only 1 KiB, so a long id is refused for another reason.
             if bytes.len() > 200 {
                 continue;

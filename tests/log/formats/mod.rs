@@ -111,7 +111,7 @@ fn answers_for_remote_clients_keep_their_format() {
     let answers = errors.into_iter().map(Err);
     let answers: Vec<Result<Bytes, ClientError>> =
         answers.chain([Ok(Bytes::from("yes"))]).collect();
-    let bytes = postcard::to_extend(&answers, Vec::new()).unwrap();
+    let bytes = postcard::to_vec(&answers).unwrap();
     assert_sample("payloads/client_answers.hex", &bytes);
 }
 

@@ -125,7 +125,7 @@ async fn a_state_machine_makes_snapshots_and_restores_its_state_and_sessions() {
 #[tokio::test(start_paused = true)]
 async fn the_snapshots_of_a_state_machine_keep_their_format() {
     let state = (vec!["one", "two"], Sessions::default().encode());
-    let snapshot = postcard::to_extend(&state, vec![1]).unwrap();
+    let snapshot = postcard::serialize_with_flavor(&state, vec![1]).unwrap();
     assert_sample("store/state_machine.hex", &snapshot);
 
     let mut group = Group::new(1, LogLimits::default().trailing(0).cache(0));

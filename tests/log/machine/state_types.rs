@@ -192,7 +192,7 @@ async fn a_damaged_description_never_panics_or_changes_the_state() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_without_a_description_opens_and_its_errors_name_the_state() {
     let parts = (Some(ACCOUNT), Sessions::default().encode());
-    let old = Bytes::from(postcard::to_extend(&parts, vec![1]).unwrap());
+    let old = Bytes::from(postcard::serialize_with_flavor(&parts, vec![1]).unwrap());
     assert_eq!(restore(old.clone()).await, Ok(ACCOUNT));
     let error = restore::<Longer>(old).await.unwrap_err();
     assert!(error.contains("the state's type"), "{error}");
@@ -393,7 +393,7 @@ async fn a_stored_value_opens_however_many_newtypes_it_has() {
         struct Link { next: Wrapper<Wrapper<Wrapper<Option<Box<Link>>>>> }
         struct Wrapper<T>(T);
     }
-    let head = postcard::to_extend(&Sessions::default().encode(), vec![2]).unwrap();
+    let head = postcard::serialize_with_flavor(&Sessions::default().encode(), vec![2]).unwrap();
     let stored = [head, b"\x81\xa4next".repeat(210), vec![0xc0]].concat();
     let first: Link = restore(stored.into()).await.unwrap();
     let links = std::iter::successors(Some(&first), |it| it.next.0.0.0.as_deref());

@@ -186,10 +186,7 @@ impl Saved {
         };
         let node_id = if self.is_foreign_node() { "z" } else { ME };
         let body = (cluster, node_id, self.state());
-        sealed(
-            1,
-            &postcard::to_extend(&body, Vec::new()).expect("it serializes"),
-        )
+        sealed(1, &postcard::to_vec(&body).expect("it serializes"))
     }
 
     fn is_foreign_cluster(&self) -> bool {

@@ -67,7 +67,7 @@ type Outcome = Result<Option<Vec<u8>>, RequestError>;
 
 impl Socket {
     async fn respond(&mut self, outcome: Outcome) {
-        let bytes = postcard::to_extend(&("a", Some("a"), outcome), Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&("a", Some("a"), outcome)).unwrap();
         self.send(&bytes).await;
     }
 }
@@ -124,7 +124,7 @@ mod limit {
 
     impl Socket {
         async fn request(&mut self, request: &Request) {
-            let bytes = postcard::to_extend(request, Vec::new()).unwrap();
+            let bytes = postcard::to_vec(request).unwrap();
             self.send(&bytes).await;
         }
 

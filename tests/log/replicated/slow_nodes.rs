@@ -277,7 +277,7 @@ async fn a_node_without_a_majority_does_not_keep_its_clients_waiting() {
 /// Answers the requests for the rules as the node `id`, with the number `id`, and names node 0 as the leader.
 async fn serve(mut socket: Socket, id: u8) {
     let rules = Ok::<_, RequestError>(Some(vec![id, 0, 0, 0]));
-    let response = postcard::to_extend(&(id.to_string(), Some("0"), rules), Vec::new()).unwrap();
+    let response = postcard::to_vec(&(id.to_string(), Some("0"), rules)).unwrap();
     while socket.try_receive().await.is_some() {
         socket.send(&response).await;
     }

@@ -159,7 +159,7 @@ async fn a_capture_shows_no_id_no_cluster_and_no_message() {
         let seen = [there, back].concat();
         let shows = |part: &[u8]| seen.windows(part.len()).any(|window| window == part);
         for number in [a, b, round] {
-            let bytes = postcard::to_extend(&number, Vec::new()).unwrap();
+            let bytes = postcard::to_vec(&number).unwrap();
             assert_eq!(shows(&bytes), list == "none", "{list}: {number}");
         }
         assert_eq!(shows(CLUSTER.as_bytes()), list == "none");

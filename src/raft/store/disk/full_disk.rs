@@ -115,9 +115,9 @@ pub(super) struct DatabaseFile<B = FileBackend> {
 }
 
 impl DatabaseFile {
-    pub(super) fn new(file: File, waiter: FullDiskWaiter) -> Result<Self, redb::DatabaseError> {
-        let file = FileBackend::new(file)?;
-        Ok(Self { file, waiter })
+    pub(super) fn new(file: File, waiter: FullDiskWaiter) -> Self {
+        let file = FileBackend::new(file);
+        Self { file, waiter }
     }
 }
 
@@ -129,36 +129,36 @@ impl<B> DatabaseFile<B> {
 }
 
 /// Adds the position in the file to an error.
-fn at(offset: u64, action: &str, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{action} byte {offset}: {error}"))
+fn at(offset: u64, action: &str, error: &io::Error) -> BackendError {
+    io::Error::new(error.kind(), format!("{action} byte {offset}: {error}")).into()
 }
 
 impl<B: StorageBackend> StorageBackend for DatabaseFile<B> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let read = self.file.read(offset, out);
-        read.map_err(|error| at(offset, "reading at", &error))
+        read.map_err(|error| at(offset, "reading at", &error.into()))
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        let set = self.waiter.write(|| self.file.set_len(len));
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        let set = self.waiter.write(|| Ok(self.file.set_len(len)?));
         set.map_err(|error| at(len, "growing the file to", &error))
     }
 
     /// Never tries again: a failed sync can lose data, and the next sync would report success.
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let written = self.waiter.write(|| self.file.write(offset, data));
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        let written = self.waiter.write(|| Ok(self.file.write(offset, data)?));
         written.map_err(|error| at(offset, "writing at", &error))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 

@@ -25,7 +25,7 @@ impl DiskLog {
     /// Whether the directory holds a log of this node of this cluster. It searches the database for the record of its owner.
     #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub(crate) fn is_owned_by(folder: &Path, node_id: &str, cluster: &str) -> io::Result<bool> {
-        let owner = postcard::to_extend(&(VERSION, cluster, node_id), Vec::new());
+        let owner = postcard::to_vec(&(VERSION, cluster, node_id));
         let owner = owner.map_err(io::Error::other)?;
         let (file, mut bytes) = (File::open(folder.join("log"))?, Vec::new());
         while (&file).take(CHUNK).read_to_end(&mut bytes)? > 0 {

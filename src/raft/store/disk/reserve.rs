@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use fs4::FileExt;
-use redb::Database;
+use redb::{CompactionMode, Database};
 
 use crate::store::files::{is_full, private};
 
@@ -92,7 +92,7 @@ impl Reserve {
         let used = stats.allocated_pages() * stats.page_size() as u64;
         // The file has holes, so a page that moves can take new room.
         if (is_mostly_empty || len.saturating_sub(used) > available) && 2 * used < available {
-            database.compact()?;
+            database.compact(CompactionMode::Balanced)?;
         }
         Ok(())
     }

@@ -12,10 +12,8 @@
 //! Numbers are little-endian. Pieces follow each other without gaps. A piece has entries of one term and at most
 //! [`PIECE`] bytes, or one longer entry. The first piece may begin before the purged position.
 
-use std::ops::RangeBounds;
-
 use bytes::Bytes;
-use redb::{ReadableTable, Table, TableDefinition, TableError, WriteTransaction};
+use redb::{KeyRange, ReadableTable, Table, TableDefinition, TableError, WriteTransaction};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -188,7 +186,7 @@ impl<'a> TableWriter<'a> {
     }
 
     fn set(&mut self, key: &'static str, value: &impl Serialize) -> Result<(), TableFault> {
-        let bytes = postcard::to_extend(value, Vec::new()).map_err(|_| TableFault::NotWritable)?;
+        let bytes = postcard::to_vec(value).map_err(|_| TableFault::NotWritable)?;
         self.state.insert(key, bytes.as_slice())?;
         Ok(())
     }
@@ -251,7 +249,7 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    fn remove(&mut self, indices: impl RangeBounds<u64>) -> Result<(), TableFault> {
+    fn remove(&mut self, indices: impl KeyRange<u64>) -> Result<(), TableFault> {
         Ok(self.entries.retain_in(indices, |_, _| false)?)
     }
 

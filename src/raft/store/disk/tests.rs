@@ -10,7 +10,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use redb::backends::InMemoryBackend;
-use redb::{Database, ReadableDatabase, StorageBackend};
+use redb::{BackendError, Database, ReadableDatabase, StorageBackend};
 
 use super::database::{LogDatabase, change, load};
 use super::error::DiskLogError;
@@ -72,29 +72,29 @@ impl FaultyDisk {
 }
 
 impl StorageBackend for FaultyDisk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.content.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.content.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.check(len)?;
         let _ = self.ops.send(Op::Len(len));
         self.content.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         if *self.failed_sync.lock().unwrap() {
-            return Err(io::Error::other("the device is gone"));
+            return Err(io::Error::other("the device is gone").into());
         }
         let _ = self.ops.send(Op::Sync);
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.check(offset + data.len() as u64)?;
         let _ = self.ops.send(Op::Write(offset, data.to_vec()));
         self.content.write(offset, data)

@@ -71,7 +71,7 @@ fn is_restored_by_postcard(bytes: &[u8], state: &State) -> bool {
 
 /// Whether postcard reads the state back, and not just by accident.
 fn suits_postcard(state: &State) -> bool {
-    let bytes = postcard::to_extend(state, Vec::new()).unwrap_or_default();
+    let bytes = postcard::to_vec(state).unwrap_or_default();
     let decoded = postcard::take_from_bytes::<State>(&bytes);
     INVENTED.take();
     // In `Skipped`, a zero of one field can stand in for another field that serde has skipped.

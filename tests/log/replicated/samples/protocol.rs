@@ -99,7 +99,8 @@ async fn a_node_answers_the_stored_requests_with_the_stored_responses() {
         with_node(record).await;
     }
     with_node(async |address| {
-        let varint = |id| postcard::to_extend(&u64::from_le_bytes(id), vec![1]).unwrap();
+        let varint =
+            |id| postcard::serialize_with_flavor(&u64::from_le_bytes(id), vec![1]).unwrap();
         // How a write begins in the stored session, and in today's. Only the ids differ between two runs.
         let mut starts: Option<[Vec<u8>; 2]> = None;
         let mut node = Socket::dial(address).await;
@@ -154,7 +155,7 @@ fn errors_keep_their_format() {
         RequestError::Unknown(text()),
         RequestError::UnreadableAnswer(text()),
     ];
-    let bytes = postcard::to_extend(&errors, Vec::new()).unwrap();
+    let bytes = postcard::to_vec(&errors).unwrap();
     assert_sample("payloads/typed_errors.hex", &bytes);
     assert_eq!(postcard::from_bytes(&bytes), Ok(errors));
     // Only a client that names its service gets this one.

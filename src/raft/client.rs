@@ -16,7 +16,7 @@ use super::rules::SharedRules;
 #[cfg(feature = "codec")]
 use super::session::Sessions;
 use super::session::{Session, SessionProposal};
-use crate::runtime::request_queue::{self, Permit, Receiver, Sender};
+use crate::runtime::request_queue::{self, Permit, Receiver, Sender, Unanswered};
 use crate::types::id::{Id, NodeId};
 
 /// How many reads and snapshots are kept for the node even if their callers give up.
@@ -71,6 +71,9 @@ impl<I> ClientRequest<I> {
 ///   prevent that, and a [`LeaderFinder`](super::LeaderFinder) to choose which node to ask.
 /// - **Order.** Proposals enter the log in the order in which their futures were first polled, except for [bulk](Self::bulk)
 ///   ones. A future that is no longer polled delays neither the node nor other callers.
+/// - **Polling.** A call fails once nobody has polled the node for 10 s, so spawn it instead of awaiting it in the node's own loop.
+///   The error is [`ClientError::NotPolled`], or [`ClientError::Unknown`] for a proposal that the node has already received.
+///   Before the node's first poll, only calls from the task that has created the node fail, and others log a warning.
 /// - **Cancel safety.** A proposal whose future is dropped may still be committed. A dropped read has no effect.
 pub struct Client<I = NodeId> {
     /// These three share one queue, in which each has its own capacity.
@@ -161,7 +164,7 @@ impl<I: Id> Client<I> {
         if self.needs_sessions.load(Ordering::Relaxed) {
             SessionProposal::check(&data)?;
         }
-        let (reply, response) = oneshot::channel();
+        let (reply, mut response) = oneshot::channel();
         let request = ClientRequest::Propose { data, reply };
         let deposit = if self.is_bulk {
             let request = ClientRequest::Bulk(Box::new(request));
@@ -169,14 +172,13 @@ impl<I: Id> Client<I> {
         } else {
             self.proposals.send(request, len + OVERHEAD)
         };
-        response.await.unwrap_or_else(|_| {
-            Err(if deposit.is_admitted() {
-                // The node was dropped with the request. It may have sent the entry to others.
-                ClientError::Unknown { leader: None }
-            } else {
-                ClientError::Stopped
-            })
-        })
+        match deposit.answer(&mut response).await {
+            Ok(outcome) => outcome,
+            Err(Unanswered::Withdrawn) => Err(ClientError::NotPolled),
+            Err(Unanswered::Dropped) if !deposit.is_admitted() => Err(ClientError::Stopped),
+            // The node may have sent the entry to others.
+            Err(_) => Err(ClientError::Unknown { leader: None }),
+        }
     }
 
     /// Opens a [`Session`] by committing an entry to the log. The session can be used with any node of the cluster.
@@ -204,11 +206,16 @@ impl<I: Id> Client<I> {
     ///
     /// # Errors
     /// Returns [`ClientError::NotLeader`] if this node is not the leader or loses leadership during the call. It can
-    /// also return [`ClientError::NotApplied`], [`ClientError::AheadOfLog`] or [`ClientError::Stopped`].
+    /// also return [`ClientError::NotApplied`], [`ClientError::AheadOfLog`], [`ClientError::NotPolled`] or
+    /// [`ClientError::Stopped`].
     pub async fn read(&self) -> Result<u64, ClientError<I>> {
-        let (reply, response) = oneshot::channel();
-        let _deposit = self.requests.send(ClientRequest::Read(reply), 1);
-        response.await.map_err(|_| ClientError::Stopped)?
+        let (reply, mut response) = oneshot::channel();
+        let deposit = self.requests.send(ClientRequest::Read(reply), 1);
+        match deposit.answer(&mut response).await {
+            Ok(outcome) => outcome,
+            Err(Unanswered::Dropped) => Err(ClientError::Stopped),
+            Err(_) => Err(ClientError::NotPolled),
+        }
     }
 
     /// Stores a snapshot and purges the entries that it replaces, except for
@@ -218,7 +225,7 @@ impl<I: Id> Client<I> {
     /// continue in the meantime.
     ///
     /// # Errors
-    /// Returns a [`CompactError`] if the snapshot was not stored. The log is then unchanged.
+    /// Returns a [`CompactError`] if the snapshot was not stored.
     pub async fn compact(&self, index: u64, data: impl Into<Bytes>) -> Result<(), CompactError> {
         let data = data.into();
         let mut checksum = crc32fast::Hasher::new();
@@ -229,15 +236,19 @@ impl<I: Id> Client<I> {
             yield_now().await;
             checksum.update(part);
         }
-        let (reply, response) = oneshot::channel();
+        let (reply, mut response) = oneshot::channel();
         let request = ClientRequest::Compact {
             index,
             data,
             checksum: checksum.finalize(),
             reply,
         };
-        let _deposit = self.requests.send(request, 1);
-        response.await.map_err(|_| CompactError::Stopped)?
+        let deposit = self.requests.send(request, 1);
+        match deposit.answer(&mut response).await {
+            Ok(outcome) => outcome,
+            Err(Unanswered::Dropped) => Err(CompactError::Stopped),
+            Err(_) => Err(CompactError::NotPolled),
+        }
     }
 
     /// Returns `true` if the disk is nearly full, in which case the state machine should [`compact`](Self::compact) the

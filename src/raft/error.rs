@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::session::SessionError;
 use crate::config::ConfigError;
+use crate::runtime::request_queue::NOT_POLLED;
 use crate::types::error::debug_as_display;
 use crate::types::id::NodeId;
 
@@ -79,7 +80,7 @@ pub enum ClientError<I = NodeId> {
     Busy,
     /// The log has run out of indices. Only forged messages can cause this.
     OutOfIndices,
-    /// This node lost leadership or stopped before the entry was committed. The next leader may still commit it.
+    /// This node lost leadership, stopped or was no longer polled before the entry was committed. The next leader may still commit it.
     ///
     /// To retry safely, propose the command in a [`Session`](super::Session).
     Unknown {
@@ -103,6 +104,8 @@ pub enum ClientError<I = NodeId> {
     Stopped,
     /// The answer to a session's command is not available.
     Session(SessionError),
+    /// Nobody has polled the node for 10 s, so the request was given up without effect.
+    NotPolled,
 }
 
 impl<I> From<SessionError> for ClientError<I> {
@@ -143,7 +146,7 @@ impl<I: fmt::Debug> fmt::Display for ClientError<I> {
             Self::Busy => f.write_str("too many proposals are waiting to be committed"),
             Self::OutOfIndices => f.write_str("the log has run out of indices"),
             Self::Unknown { leader } => {
-                f.write_str("this node lost leadership or stopped, so the outcome is unknown")?;
+                f.write_str("this node lost leadership, stopped or is not being polled, so the outcome is unknown")?;
                 match leader {
                     Some(leader) => write!(f, "; the leader is now {leader:?}"),
                     None => Ok(()),
@@ -159,6 +162,7 @@ impl<I: fmt::Debug> fmt::Display for ClientError<I> {
             ),
             Self::Stopped => f.write_str("the node has stopped"),
             Self::Session(error) => error.fmt(f),
+            Self::NotPolled => write!(f, "the request has no effect, because {NOT_POLLED}"),
         }
     }
 }
@@ -167,7 +171,7 @@ impl<I: fmt::Debug> std::error::Error for ClientError<I> {}
 
 debug_as_display!(ClientError<I: fmt::Debug>);
 
-/// An error storing a snapshot. The log is unchanged.
+/// An error storing a snapshot. The log is unchanged, except after [`NotPolled`](Self::NotPolled).
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CompactError {
@@ -191,6 +195,8 @@ pub enum CompactError {
     Stopped,
     /// There is not enough disk space for the snapshot.
     Full,
+    /// Nobody has polled the node for 10 s. If the node had begun to store the snapshot, it may still finish.
+    NotPolled,
 }
 
 impl fmt::Display for CompactError {
@@ -209,6 +215,7 @@ impl fmt::Display for CompactError {
             Self::Full => f.write_str(
                 "there is not enough disk space for the snapshot: enlarge the volume, or shrink the state with commands, but delete no file of the log",
             ),
+            Self::NotPolled => write!(f, "the snapshot may or may not be stored, because {NOT_POLLED}"),
             Self::Order => f.write_str("the snapshot part is out of order: it must start where the previous part ended"),
             Self::Checksum => f.write_str("the parts do not match the checksum of the snapshot"),
             Self::Stopped => f.write_str("the node has stopped"),

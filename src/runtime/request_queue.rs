@@ -6,6 +6,8 @@
 //!
 //! Memory stays bounded, because the requests beyond the capacity belong to callers that still wait. Dropping a caller removes its request.
 //!
+//! A caller that runs in the loop that polls the node would wait forever, so it also [watches](Deposit::answer) whether the node is polled.
+//!
 //! A caller can also reserve a place for a request that somebody else builds later. The requests behind that place wait for it.
 #![expect(clippy::disallowed_types, reason = "handles share it with their node")]
 #![cfg_attr(
@@ -19,6 +21,7 @@
 
 #[cfg(test)]
 mod tests;
+mod unpolled;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -29,6 +32,8 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::task::coop::poll_proceed;
 
 use crate::runtime::flag::Flag;
+use unpolled::Pulse;
+pub(crate) use unpolled::{NOT_POLLED, Unanswered};
 
 /// How many requests of one budget can be admitted before the node receives them, however light they are. Only these outlive their callers.
 const MAX_ADMITTED: usize = 1_024;
@@ -42,6 +47,7 @@ pub(crate) fn channel<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
             is_closed: false,
         }),
         has_admitted: Flag::default(),
+        pulse: Pulse::new(),
     });
     let receiver = Receiver {
         shared: Arc::clone(&shared),
@@ -54,6 +60,7 @@ struct Shared<T> {
     /// Nothing is woken or dropped under this lock, because that can drop a caller, which needs the lock.
     state: Mutex<State<T>>,
     has_admitted: Flag,
+    pulse: Pulse,
 }
 
 struct State<T> {
@@ -83,6 +90,8 @@ struct Budget<T> {
 #[derive(Clone, Copy)]
 struct Cost {
     budget: usize,
+    /// The number of the request within its budget.
+    id: u64,
     weight: usize,
 }
 
@@ -117,7 +126,8 @@ impl<T> State<T> {
             && let Some((id, (request, _))) = budget.waiting.pop_first()
         {
             budget.first_waiting = id + 1;
-            self.admitted.push_back((request, Cost { weight, ..cost }));
+            self.admitted
+                .push_back((request, Cost { id, weight, ..cost }));
         }
         self.admitted.len() > before
     }
@@ -199,24 +209,29 @@ impl<T> Sender<T> {
         let mut guard = self.shared.lock();
         let state = &mut *guard;
         let (index, budget) = (self.budget, &mut state.budgets[self.budget]);
-        let mut id = None;
-        if !state.is_closed && budget.waiting.is_empty() && budget.try_admit(weight) {
-            let cost = Cost {
-                budget: index,
-                weight,
-            };
+        let id = budget.next_id;
+        budget.next_id += 1;
+        let is_queued = state.is_closed || !budget.waiting.is_empty() || !budget.try_admit(weight);
+        let cost = Cost {
+            budget: index,
+            id,
+            weight,
+        };
+        if !is_queued {
             state.admitted.push_back((request, cost));
             drop(guard);
             self.shared.has_admitted.raise();
         } else {
-            id = Some(budget.next_id);
             if !state.is_closed {
-                budget.waiting.insert(budget.next_id, (request, weight));
+                budget.waiting.insert(id, (request, weight));
             }
-            budget.next_id += 1;
             drop(guard);
         }
-        Deposit { sender: self, id }
+        Deposit {
+            sender: self,
+            id,
+            is_queued,
+        }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -243,28 +258,53 @@ impl<T> Clone for Sender<T> {
 #[must_use = "dropping it withdraws a request that has to wait"]
 pub(crate) struct Deposit<'a, T> {
     sender: &'a Sender<T>,
-    /// `None` if the request was admitted at once.
-    id: Option<u64>,
+    id: u64,
+    /// The request was not admitted at once.
+    is_queued: bool,
 }
 
 impl<T> Deposit<'_, T> {
     /// Returns `false` if the node cannot have seen the request.
     pub(crate) fn is_admitted(&self) -> bool {
         let Sender { shared, budget } = self.sender;
-        (self.id).is_none_or(|id| id < shared.lock().budgets[*budget].first_waiting)
+        !self.is_queued || self.id < shared.lock().budgets[*budget].first_waiting
+    }
+
+    /// Takes the request back, even if it was admitted. Returns `false` if the node has received it.
+    fn withdraw(&self) -> bool {
+        if self.leave_queue() {
+            return true;
+        }
+        let (shared, budget) = (&self.sender.shared, self.sender.budget);
+        let mut state = shared.lock();
+        let is_ours = |(_, cost): &(_, Cost)| (cost.budget, cost.id) == (budget, self.id);
+        let index = state.admitted.iter().position(is_ours);
+        let Some((_request, cost)) = index.and_then(|index| state.admitted.remove(index)) else {
+            return false;
+        };
+        state.budgets[budget].admitted -= 1;
+        drop(state);
+        shared.refund(cost);
+        true
+    }
+
+    /// Takes the request back if it still waits for capacity. Returns whether it did.
+    fn leave_queue(&self) -> bool {
+        let (shared, budget, id) = (&self.sender.shared, self.sender.budget, self.id);
+        let withdrawn = shared.lock().budgets[budget].waiting.remove(&id);
+        if withdrawn.is_some() {
+            // Lighter requests may have waited behind this one.
+            let weight = 0;
+            shared.refund(Cost { budget, id, weight });
+        }
+        withdrawn.is_some()
     }
 }
 
 impl<T> Drop for Deposit<'_, T> {
     fn drop(&mut self) {
-        let Some(id) = self.id else {
-            return;
-        };
-        let (shared, budget) = (&self.sender.shared, self.sender.budget);
-        let withdrawn = shared.lock().budgets[budget].waiting.remove(&id);
-        if withdrawn.is_some() {
-            // Lighter requests may have waited behind this one.
-            shared.refund(Cost { budget, weight: 0 });
+        if self.is_queued {
+            self.leave_queue();
         }
     }
 }
@@ -317,6 +357,12 @@ pub(crate) struct Receiver<T> {
 }
 
 impl<T> Receiver<T> {
+    /// Shows the waiting callers that the node is being polled, even if it takes no request now. They wake the task of `cx` to check.
+    #[inline]
+    pub(crate) fn show_poll(&self, cx: &Context<'_>) {
+        self.shared.pulse.beat(cx);
+    }
+
     /// Takes the oldest admitted request. Like a tokio channel, it yields when the task has used up its budget.
     pub(crate) fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<(T, Permit<T>)> {
         self.may_have_requests |= self.shared.has_admitted.take(cx);
@@ -377,6 +423,7 @@ impl<T> Receiver<T> {
         let admitted = std::mem::take(&mut self.shared.lock().admitted);
         drop(admitted);
         self.shared.has_admitted.unregister();
+        self.shared.pulse.end();
     }
 }
 

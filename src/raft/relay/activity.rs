@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::reads::PROBE_INTERVAL;
 use super::remote_leader;
 use crate::raft::replication::Replication;
+use crate::runtime::request_queue::NOT_POLLED;
 use crate::types::id::Id;
 use crate::types::state::NodeType;
 
@@ -119,8 +120,7 @@ impl Activity {
             .filter(|it| is_overdue(it.since))
             .map(|it| it.index);
         let cause = if has_ignored_request || self.due_at.is_some_and(is_overdue) {
-            "its node is not being polled: check that the program runs it, and that no arm of the `select!` loop that polls it awaits a \
-             request or blocks"
+            NOT_POLLED
         } else if self.is_removed {
             "this node is not a member of the cluster: it was removed, or has not joined yet"
         } else if self.stuck.is_some_and(|(_, since)| is_overdue(since)) {

@@ -1,12 +1,12 @@
 use std::time::Duration;
-use streamraft::{Command, NodeHandle};
+use streamraft::{Command, Error, NodeHandle};
 use tokio::time::{self, MissedTickBehavior, timeout};
 
 async fn report_health(node: NodeHandle, check: impl AsyncFn() -> bool) {
     let mut ticks = time::interval(Duration::from_secs(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_fit = false; // until the first check has passed
-    while node.send(Command::SetFit(is_fit)).await.is_ok() {
+    while node.send(Command::SetFit(is_fit)).await != Err(Error::Stopped) {
         ticks.tick().await;
         is_fit = timeout(Duration::from_secs(3), check()).await == Ok(true);
     }

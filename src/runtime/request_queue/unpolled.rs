@@ -1,0 +1,149 @@
+//! Ends the wait for a node that nobody polls, as when an arm of the node's own `select!` loop awaits a request.
+
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::thread::{self, ThreadId};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task;
+
+use super::Deposit;
+use crate::runtime::clock::{OptionalAlarm, now};
+use crate::runtime::flag::Flag;
+
+/// A waiting caller wakes the node this often.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The caller gives up after this many checks without a poll. It counts checks and not time, because a process that was frozen has
+/// had no chance to poll its node.
+const MAX_CHECKS: u32 = 10;
+
+pub(crate) const NOT_POLLED: &str = "its node is not being polled: check that the program runs it, and that no arm of the `select!` \
+     loop that polls it awaits a request or blocks";
+
+/// Why a request has no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unanswered {
+    /// The node has dropped the request, because it has stopped.
+    Dropped,
+    /// Nobody polls the node, and it will never see the request.
+    Withdrawn,
+    /// Nobody polls the node, which has already received the request.
+    Abandoned,
+}
+
+/// Lets callers find out whether the node is being polled.
+pub(super) struct Pulse {
+    is_asked: Flag,
+    /// How often the node has answered that flag. It answers its first poll unasked.
+    beats: AtomicU64,
+    creator: Caller,
+    /// Provides the timer for callers outside a runtime.
+    runtime: OnceLock<Handle>,
+}
+
+/// A task, or a thread that runs none, such as that of `main`.
+#[derive(PartialEq, Eq)]
+enum Caller {
+    Task(task::Id),
+    Thread(ThreadId),
+}
+
+impl Caller {
+    fn current() -> Self {
+        task::try_id().map_or_else(|| Self::Thread(thread::current().id()), Self::Task)
+    }
+}
+
+impl Pulse {
+    pub(super) fn new() -> Self {
+        let is_asked = Flag::default();
+        is_asked.raise();
+        Self {
+            is_asked,
+            beats: AtomicU64::new(0),
+            creator: Caller::current(),
+            runtime: OnceLock::new(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn beat(&self, cx: &Context<'_>) {
+        if self.is_asked.take(cx) {
+            self.answer();
+        }
+    }
+
+    #[cold]
+    fn answer(&self) {
+        if self.beats.fetch_add(1, Ordering::Relaxed) == 0
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let _ = self.runtime.set(runtime);
+        }
+    }
+
+    pub(super) fn end(&self) {
+        self.is_asked.unregister();
+    }
+
+    /// Resolves once the node has not been polled for [`MAX_CHECKS`]. Never resolves without a timer.
+    async fn stopped(&self) {
+        let (mut seen, mut checks) = (self.beats.load(Ordering::Relaxed), 0);
+        let mut alarm = OptionalAlarm::default();
+        loop {
+            let mut due = None;
+            poll_fn(|cx| {
+                let runtime = self.runtime.get();
+                let _context = runtime
+                    .filter(|_| Handle::try_current().is_err())
+                    .map(Handle::enter);
+                let due = *due.get_or_insert_with(|| now() + CHECK_INTERVAL);
+                // tokio's timer panics if the node has outlived its runtime.
+                let polled = catch_unwind(AssertUnwindSafe(|| alarm.poll(due, cx)));
+                polled.ok().flatten().unwrap_or(Poll::Pending)
+            })
+            .await;
+            let beats = self.beats.load(Ordering::Relaxed);
+            checks = if beats == seen { checks + 1 } else { 0 };
+            seen = beats;
+            // A program may spawn a health check and then load data for minutes before it runs the node. Only a call from the task
+            // that has created the node is likely to be what keeps the node from starting.
+            if checks >= MAX_CHECKS && (beats > 0 || self.creator == Caller::current()) {
+                return tracing::warn!("a request has failed, because {NOT_POLLED}");
+            } else if checks == MAX_CHECKS {
+                tracing::warn!(
+                    "a request is waiting for its node, which the program has not polled yet"
+                );
+            }
+            self.is_asked.raise();
+        }
+    }
+}
+
+impl<T> Deposit<'_, T> {
+    /// Waits for the node's answer, for as long as the node is being polled.
+    pub(crate) async fn answer<A>(
+        &self,
+        answer: &mut oneshot::Receiver<A>,
+    ) -> Result<A, Unanswered> {
+        let mut stopped = std::pin::pin!(self.sender.shared.pulse.stopped());
+        poll_fn(|cx| {
+            if let Poll::Ready(answer) = Pin::new(&mut *answer).poll(cx) {
+                return Poll::Ready(answer.map_err(|_| Unanswered::Dropped));
+            }
+            ready!(stopped.as_mut().poll(cx));
+            Poll::Ready(Err(match self.withdraw() {
+                true => Unanswered::Withdrawn,
+                false => Unanswered::Abandoned,
+            }))
+        })
+        .await
+    }
+}

@@ -17,6 +17,9 @@ pub(super) enum Then {
     Stop,
 }
 
+/// The part of a heartbeat interval by which a stopping leader's drain ends before its lease.
+const LEASE_MARGIN: u64 = 4;
+
 impl<I: Id> Election<I> {
     /// Starts draining, so that the owner can finish its work before the leader takes the step `then`. Returns `false`
     /// if there is nothing to wait for, or if the same step was requested a second time.
@@ -39,6 +42,34 @@ impl<I: Id> Election<I> {
         }
         lead.drain = lead.drain.max(Some(then));
         true
+    }
+
+    /// When a stopping leader gives up its drain and hands over, unless its lease is renewed by then.
+    ///
+    /// A leader whose input has ended gets no more renewals. If it drained until it lost the quorum, it would exit without naming a
+    /// successor, and the others would have to wait for their timeouts.
+    pub(super) fn last_handover_at(&self) -> Option<Timestamp> {
+        let Role::Leader(lead) = &self.role else {
+            return None;
+        };
+        if lead.drain != Some(Then::Stop) || self.is_alone() {
+            return None;
+        }
+        let renewed_at = lead.last_quorum_contact();
+        let lease = self.lease_end(renewed_at).since(renewed_at);
+        Some(renewed_at + lease.saturating_sub(self.settings.heartbeat_interval / LEASE_MARGIN))
+    }
+
+    /// Hands over if [that time](Self::last_handover_at) has come.
+    pub(super) fn end_unrenewed_drain(&mut self, now: Timestamp) {
+        if self.last_handover_at().is_some_and(|at| at <= now) {
+            tracing::warn!(
+                node = ?self.settings.me,
+                "the job is cancelled before it has drained, because no quorum renews the lease, so this node hands over now: if the \
+                 node's input was closed, stop it with `stop_on` instead"
+            );
+            self.on_drained(now);
+        }
     }
 
     /// Gets this leader re-elected, so that it has a new fencing token. The owner can finish its work first.

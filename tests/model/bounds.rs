@@ -50,6 +50,8 @@ pub(crate) struct Bounds {
     pub(crate) orders: Vec<Vec<Command<u8>>>,
     /// Whether disks lose votes. A run must detect this fault.
     pub(crate) forgetful: bool,
+    /// A leader waits for its work before it hands over, and that work never finishes.
+    pub(crate) drains: bool,
     /// The events that must occur in the run.
     pub(crate) sights: Vec<Sight>,
 }
@@ -77,6 +79,7 @@ impl Bounds {
             max_term: 3,
             orders: Vec::new(),
             forgetful: false,
+            drains: false,
             sights: vec![Sight::Leader],
         }
     }
@@ -101,6 +104,11 @@ impl Bounds {
             )
             .random_timeout(Duration::from_nanos(1))
             .heartbeat_interval(TICK / 2)
+            .drain_timeout(if self.drains {
+                TICK * 100
+            } else {
+                Duration::ZERO
+            })
             .max_clock_drift(match self.drift {
                 Drift::Any => 0.0,
                 Drift::Bounded(most) => {

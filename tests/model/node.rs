@@ -225,7 +225,10 @@ impl Core for Body {
                 *named = message.membership_version.max(*named);
                 let input = Inbound::FromNode(letter.from, message);
                 let taken = body.election.handle(body.now, input);
-                taken.expect("a node that runs takes every message");
+                assert!(
+                    taken.is_ok() || body.election.is_stopped(),
+                    "a node that runs takes every message"
+                );
             }
             Input::Tick => body.now += TICK,
             Input::Fire => body.election.handle_timeout(body.now),

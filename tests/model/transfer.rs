@@ -131,3 +131,20 @@ fn the_model_detects_a_disk_that_loses_a_vote() {
         matches!(fault, Fault::TwoVotes | Fault::TwoLeaders)
     });
 }
+
+/// The drain outlasts the search, so the leader hands over only because its lease is not renewed.
+#[test]
+fn a_stopping_leader_safely_hands_over_at_the_end_of_its_lease() {
+    check(Bounds {
+        name: "transfer-unrenewed",
+        leases: [2; MOST_NODES],
+        drift: Drift::Bounded(3),
+        drains: true,
+        ticks: 3,
+        restarts: 0,
+        max_term: 2,
+        orders: vec![vec![Command::Stop]],
+        sights: vec![Sight::LaterLeader],
+        ..small()
+    });
+}

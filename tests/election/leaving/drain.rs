@@ -67,6 +67,20 @@ fn a_leader_that_loses_its_quorum_during_the_drain_still_stops() {
 }
 
 #[test]
+fn a_stopping_leader_whose_lease_is_not_renewed_hands_over_just_before_it_ends() {
+    let mut node = draining();
+    node.command(Command::Stop).expect("it leads");
+    node.wait_answered(DRAIN / 2, &[2, 3]);
+    let end = node.state().lease().expect("a lease");
+    let out = node.wait(end - node.now - ms(30));
+    assert_eq!(out.receivers(is_timeout_now), support::NONE);
+    assert!(node.leads());
+    let out = node.wait(ms(29));
+    assert_eq!(out.receivers(is_timeout_now), [2]);
+    assert!(!node.leads() && node.election.is_stopped());
+}
+
+#[test]
 fn a_leader_is_elected_again_if_its_successor_dies_during_the_drain() {
     let mut node = draining();
     node.wait_answered(DRAIN, &[3]);

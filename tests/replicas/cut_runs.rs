@@ -119,7 +119,7 @@ fn a_stalling_leader_hands_over_between_two_runs() {
         Service::run(async |service| {
             let runs = Rc::new(RefCell::new((0, 0)));
             let hosts = [(); 2].map(|()| {
-                let (runs, (host, mut stalls)) = (Rc::clone(&runs), mpsc::unbounded());
+                let (runs, (host, stalls)) = (Rc::clone(&runs), mpsc::unbounded());
                 service.start_with(|mut replica, stop| {
                     let schedule = replica.schedule("payouts", every(period)).unwrap();
                     let schedule = schedule.clock(service.clock()).at_most_once();
@@ -129,34 +129,65 @@ fn a_stalling_leader_hands_over_between_two_runs() {
                         runs.borrow_mut().1 += 1;
                         Ok(())
                     });
-                    async move {
-                        let mut replica = pin!(replica.run(job, stop));
-                        loop {
-                            tokio::select! {
-                                biased;
-                                Some(stall) = stalls.next() => sleep(stall).await,
-                                _ = &mut replica => return,
-                            }
-                        }
-                    }
+                    with_stalls(replica.run(job, stop), stalls)
                 });
                 host
             });
             service.at(12_000).await;
             let sick = service.leader();
-            for stall in [300].into_iter().chain([700; 7]) {
-                let stall = Duration::from_millis(stall);
-                hosts[sick].unbounded_send(stall).unwrap();
-                sleep(secs(2)).await;
-            }
+            stall_repeatedly(&hosts[sick]).await;
             service.at(49_000).await;
             assert_eq!(service.leader(), sick);
-            service.assert_logged("the handover is waiting for a scheduled run", 1);
+            service.assert_logged("a scheduled run to finish, which is `at_most_once`", 1);
             service.at(95_000).await;
             assert_ne!(service.leader(), sick);
             assert_eq!(*runs.borrow(), if period == 30 { (3, 2) } else { (1, 1) });
             service.assert_logged("was canceled", 0);
         });
+    }
+}
+
+#[test]
+fn a_stalling_leader_does_not_wait_for_a_run_that_its_successor_repeats() {
+    Service::run(async |service| {
+        let attempts = Rc::new(Cell::new(0));
+        let hosts = [(); 2].map(|()| {
+            let (attempts, (host, stalls)) = (Rc::clone(&attempts), mpsc::unbounded());
+            service.start_with(|mut replica, stop| {
+                let schedule = replica.schedule("export", every(3_600)).unwrap();
+                let job = schedule.clock(service.clock()).run(async move |_, _| {
+                    attempts.update(|it| it + 1);
+                    pending().await
+                });
+                with_stalls(replica.run(job, stop), stalls)
+            });
+            host
+        });
+        service.at(12_000).await;
+        let sick = service.leader();
+        stall_repeatedly(&hosts[sick]).await;
+        service.at(70_000).await;
+        assert_ne!(service.leader(), sick);
+        assert_eq!(attempts.get(), 2);
+    });
+}
+
+/// Runs a process, and does not poll it during its stalls.
+async fn with_stalls(process: impl Future, mut stalls: mpsc::UnboundedReceiver<Duration>) {
+    let mut process = pin!(process);
+    loop {
+        tokio::select! {
+            biased;
+            Some(stall) = stalls.next() => sleep(stall).await,
+            _ = &mut process => return,
+        }
+    }
+}
+
+async fn stall_repeatedly(host: &mpsc::UnboundedSender<Duration>) {
+    for stall in [300].into_iter().chain([700; 7]) {
+        host.unbounded_send(Duration::from_millis(stall)).unwrap();
+        sleep(secs(2)).await;
     }
 }
 

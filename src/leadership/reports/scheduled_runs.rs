@@ -12,10 +12,18 @@ use tokio::time::Instant;
 /// A run that takes less than this is brief.
 pub(crate) const BRIEF_RUN: std::time::Duration = std::time::Duration::from_secs(10);
 
+#[derive(Debug)]
+struct Run {
+    name: Arc<str>,
+    began: Instant,
+    /// Nobody would repeat the run if it were cut off.
+    is_at_most_once: bool,
+}
+
 #[derive(Debug, Default)]
 struct State {
-    /// The names and start times of the runs in progress, the oldest first.
-    running: BTreeMap<u64, (Arc<str>, Instant)>,
+    /// The runs in progress, the oldest first.
+    running: BTreeMap<u64, Run>,
     next: u64,
     /// How many jobs keep new runs from beginning.
     blockers: usize,
@@ -26,16 +34,24 @@ pub(crate) struct ScheduledRuns(watch::Sender<State>);
 
 impl ScheduledRuns {
     /// Counts a run as in progress until the result is dropped. `None`: it must not begin, because the token is about to end.
-    pub(crate) fn begin(&self, name: &Arc<str>, is_brief: bool) -> Option<InProgress<'_>> {
+    pub(crate) fn begin(
+        &self,
+        name: &Arc<str>,
+        is_brief: bool,
+        is_at_most_once: bool,
+    ) -> Option<InProgress<'_>> {
         let mut begun = None;
         self.0.send_if_modified(|state| {
             // While a failing job has to wait for a long run anyway, brief runs cost it little.
-            let is_long = |(_, began): &(_, Instant)| began.elapsed() >= BRIEF_RUN;
+            let is_long = |run: &Run| run.began.elapsed() >= BRIEF_RUN;
             if state.blockers == 0 || is_brief && state.running.values().next().is_some_and(is_long)
             {
-                state
-                    .running
-                    .insert(state.next, (Arc::clone(name), Instant::now()));
+                let run = Run {
+                    name: Arc::clone(name),
+                    began: Instant::now(),
+                    is_at_most_once,
+                };
+                state.running.insert(state.next, run);
                 begun = Some(state.next);
                 state.next += 1;
             }
@@ -47,7 +63,15 @@ impl ScheduledRuns {
     /// The name of the oldest run in progress.
     pub(crate) fn oldest(&self) -> Option<Arc<str>> {
         let state = self.0.borrow();
-        state.running.values().next().map(|it| Arc::clone(&it.0))
+        state.running.values().next().map(|it| Arc::clone(&it.name))
+    }
+
+    pub(crate) fn has_at_most_once_run(&self) -> bool {
+        self.0
+            .borrow()
+            .running
+            .values()
+            .any(|it| it.is_at_most_once)
     }
 
     /// Waits until no run is in progress. No run begins until the result is dropped.

@@ -39,7 +39,8 @@
 //!
 //! A frame with an empty body is a keep-alive. [`FrameCodec`] reads and writes keep-alives, and [`MessageCodec`] skips
 //! them. A body that consists of the single byte `ff` announces that the sender is closing the connection. A `Mesh`
-//! sends it only to peers whose [`Hello`] promises to do the same.
+//! sends it only to peers whose [`Hello`] promises to do the same. The single bytes `fe` to `fb` are [`Frame::Ping`],
+//! [`Frame::Pong`] and the two forms of [`Frame::Duplicate`], which a `Mesh` sends only to peers whose hello identifies their process.
 //!
 //! Varints, options, lists and ids are encoded by [postcard]. With the default settings, a heartbeat takes less than 40 bytes,
 //! length included. Neither writing nor reading a heartbeat allocates once the buffers have grown.
@@ -93,7 +94,7 @@ pub use wire::Wire;
 
 use crate::types::message::Message;
 
-/// The highest wire version that this crate supports, which is 1.0. The major version is in the high four bits, and the
+/// The highest version of messages that this crate supports, which is 1.0. Version 1.1 extends only the hello of a `Mesh`. The major version is in the high four bits, and the
 /// minor version in the low four.
 pub const WIRE_VERSION: u8 = 0x10;
 

@@ -40,6 +40,13 @@ const MAX_FRAME_LEN: u8 = 3;
 /// Comes before the proofs that a replica has read the register.
 const PASSES: u8 = 4;
 
+/// Comes before the id of the sender's process.
+const PROCESS: u8 = 5;
+
+/// The version that has added [`PROCESS`], and the frames with which meshes shut out a duplicate. Its messages are those of 1.0.
+#[cfg(feature = "tcp")]
+const VERSION_WITH_PROCESS: u8 = 0x11;
+
 /// The greatest length of a hello's body in bytes. Small, because a node reads it before it knows anything about the
 /// peer.
 const MAX_HELLO_LEN: usize = 1024;
@@ -94,6 +101,8 @@ pub struct Hello<I = NodeId> {
     pub(crate) max_frame_len: u32,
     /// The proofs that a replica has read the register. Sent only to a replica whose id shows that it knows this field.
     pub(crate) passes: Vec<u64>,
+    /// A random number that tells this mesh from others with the same node id.
+    pub(crate) process: Option<[u8; 8]>,
 }
 
 /// The properties of a connection that both of its sides have announced.
@@ -111,9 +120,18 @@ pub(crate) struct Agreement {
     pub(crate) max_frame_len: u32,
     /// The peer's [`Hello::passes`].
     pub(crate) passes: Vec<u64>,
+    /// The peer's [`Hello::process`].
+    pub(crate) process: Option<[u8; 8]>,
 }
 
 impl<I> Hello<I> {
+    /// Adds the id of this process, which older nodes skip because of the newer version.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn set_process(&mut self, id: u64) {
+        self.process = Some(id.to_le_bytes());
+        self.version = self.version.max(VERSION_WITH_PROCESS);
+    }
+
     /// Creates a hello for a connection that carries [`Message`]s.
     #[must_use]
     pub fn new(cluster: impl Into<String>, node_id: I) -> Self {
@@ -126,6 +144,7 @@ impl<I> Hello<I> {
             service: String::new(),
             max_frame_len: 0,
             passes: Vec::new(),
+            process: None,
         }
     }
 
@@ -302,6 +321,7 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
             service: peer.service.clone(),
             max_frame_len: peer.max_frame_len,
             passes: peer.passes.clone(),
+            process: peer.process,
         };
         let version = peer.version;
         let peer = self.check(peer)?;
@@ -332,7 +352,8 @@ fn poll_hello<I: Id + DeserializeOwned, T: AsyncRead + Unpin>(
 /// 4. the byte `01`, if the node announces each connection that it closes;
 /// 5. the byte `02` and the address of the node's service, if it has one;
 /// 6. the byte `03` and the length of the longest frame that the node accepts, if it is known;
-/// 7. only between replicas with a register: the byte `04` and the proofs that the sender has read it.
+/// 7. only between replicas with a register: the byte `04` and the proofs that the sender has read it;
+/// 8. only from a `Mesh`, whose hello has version 1.1: the byte `05` and eight random bytes that identify its process.
 ///
 /// A newer minor version may append fields.
 ///
@@ -389,6 +410,10 @@ impl<I: Id + Serialize> Encoder<Hello<I>> for HelloCodec<I> {
                 to.bytes(&[PASSES]);
                 to.value(&hello.passes)?;
             }
+            if let Some(process) = hello.process {
+                to.bytes(&[PROCESS]);
+                to.bytes(&process);
+            }
             Ok(())
         })
     }
@@ -431,6 +456,7 @@ fn read_hello<I: Id + DeserializeOwned>(body: &[u8]) -> Result<Hello<I>, CodecEr
     let service = read_optional(&mut reader, SERVICE)?.unwrap_or_default();
     let max_frame_len = read_optional(&mut reader, MAX_FRAME_LEN)?.unwrap_or_default();
     let passes = read_optional(&mut reader, PASSES)?.unwrap_or_default();
+    let process = read_optional(&mut reader, PROCESS)?;
     reader.end()?;
     Ok(Hello {
         cluster,
@@ -441,6 +467,7 @@ fn read_hello<I: Id + DeserializeOwned>(body: &[u8]) -> Result<Hello<I>, CodecEr
         service,
         max_frame_len,
         passes,
+        process,
     })
 }
 

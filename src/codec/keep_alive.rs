@@ -23,6 +23,16 @@ pub enum Frame<M = Message> {
     /// Announces that the sender is closing the connection although its process keeps running. Only meshes with
     /// `no_proxies` exchange this frame.
     Closing,
+    /// Asks whether the peer's process is alive, because another process has connected with its id. Only meshes exchange this frame
+    /// and the following ones.
+    Ping,
+    /// Answers a [`Ping`](Self::Ping).
+    Pong,
+    /// Refuses the connection, because the sender is connected to another live process with the recipient's id.
+    Duplicate {
+        /// The recipient has stored state of the sender's cluster, so it must stop.
+        is_final: bool,
+    },
 }
 
 impl<M: Payload> Payload for Frame<M> {
@@ -35,7 +45,7 @@ impl<M: Payload> Payload for Frame<M> {
                 Queueing::Latest(key) => Queueing::Latest(Some(key)),
                 Queueing::InOrder { bytes } => Queueing::InOrder { bytes },
             },
-            Self::KeepAlive | Self::Closing => Queueing::Latest(None),
+            _ => Queueing::Latest(None),
         }
     }
 
@@ -46,6 +56,10 @@ impl<M: Payload> Payload for Frame<M> {
 
 /// The bytes of [`Frame::Closing`]. A message has its version in the place of the last byte, and no version is that high.
 pub(crate) const CLOSING: [u8; 5] = [0, 0, 0, 1, 0xff];
+const PING: [u8; 5] = [0, 0, 0, 1, 0xfe];
+const PONG: [u8; 5] = [0, 0, 0, 1, 0xfd];
+const DUPLICATE: [u8; 5] = [0, 0, 0, 1, 0xfc];
+const FINAL_DUPLICATE: [u8; 5] = [0, 0, 0, 1, 0xfb];
 
 /// A [`MessageCodec`] that also reads and writes keep-alives. Its items are [`Frame`]s.
 ///
@@ -100,6 +114,10 @@ impl<M: Wire> Encoder<Frame<M>> for FrameCodec<M> {
             Frame::Message(message) => return self.messages.encode(message, dst),
             Frame::KeepAlive => dst.extend_from_slice(&KEEP_ALIVE),
             Frame::Closing => dst.extend_from_slice(&CLOSING),
+            Frame::Ping => dst.extend_from_slice(&PING),
+            Frame::Pong => dst.extend_from_slice(&PONG),
+            Frame::Duplicate { is_final: false } => dst.extend_from_slice(&DUPLICATE),
+            Frame::Duplicate { is_final: true } => dst.extend_from_slice(&FINAL_DUPLICATE),
         }
         Ok(())
     }
@@ -114,12 +132,16 @@ impl<M: Wire> Decoder for FrameCodec<M> {
             src.advance(KEEP_ALIVE.len());
             return Ok(Some(Frame::KeepAlive));
         }
-        if src.starts_with(&CLOSING) {
-            src.advance(CLOSING.len());
-            return Ok(Some(Frame::Closing));
-        }
-        let message = self.messages.decode(src)?;
-        Ok(message.map(Frame::Message))
+        let frame = match src.first_chunk() {
+            Some(&CLOSING) => Frame::Closing,
+            Some(&PING) => Frame::Ping,
+            Some(&PONG) => Frame::Pong,
+            Some(&DUPLICATE) => Frame::Duplicate { is_final: false },
+            Some(&FINAL_DUPLICATE) => Frame::Duplicate { is_final: true },
+            _ => return Ok(self.messages.decode(src)?.map(Frame::Message)),
+        };
+        src.advance(CLOSING.len());
+        Ok(Some(frame))
     }
 
     fn decode_eof(&mut self, src: &mut BytesMut) -> Result<Option<Frame<M>>, CodecError> {
@@ -143,6 +165,10 @@ mod tests {
             Frame::KeepAlive,
             Frame::KeepAlive,
             Frame::Message(message),
+            Frame::Ping,
+            Frame::Pong,
+            Frame::Duplicate { is_final: false },
+            Frame::Duplicate { is_final: true },
             Frame::Closing,
         ];
         let mut codec = FrameCodec::new(MessageCodec::new());

@@ -4,7 +4,7 @@ use std::{error, fmt};
 
 use crate::config::ConfigError;
 use crate::store::FileStoreError;
-use crate::transport::MeshBuildError;
+use crate::transport::{MeshBuildError, MeshError};
 use crate::types::error::debug_as_display;
 
 /// An error that prevents a replica from starting or continuing.
@@ -25,6 +25,8 @@ pub enum ReplicaError {
     Transport(MeshBuildError),
     /// The replicated log or its state machine has failed, or a backup is unusable. The cause names the problem and the fix.
     Log(Box<dyn error::Error + Send + Sync>),
+    /// The peers have shut this replica out, because another live process has its id.
+    Duplicate(MeshError),
 }
 
 impl fmt::Display for ReplicaError {
@@ -34,6 +36,7 @@ impl fmt::Display for ReplicaError {
             Self::Config(error) => error.fmt(f),
             Self::Store(error) => error.fmt(f),
             Self::Transport(error) => error.fmt(f),
+            Self::Duplicate(error) => error.fmt(f),
             Self::Log(error) => error.fmt(f),
         }
     }

@@ -15,6 +15,7 @@ use super::metrics::Reporter;
 use super::register::RegisterBackend;
 use super::{ReplicaError, ReplicaHandle};
 use crate::leadership::{Leadership, reports::Jobs};
+use crate::transport::MeshError;
 use crate::types::error::Error;
 use crate::types::id::NodeId;
 use crate::types::message::Command;
@@ -56,6 +57,11 @@ pub(crate) trait Backend: Send {
 
     fn poll_state(&mut self, cx: &mut Context<'_>)
     -> Poll<Option<Result<NodeState, ReplicaError>>>;
+
+    /// Returns the error that has ended the mesh, and with it the node, once.
+    fn take_mesh_failure(&mut self) -> Option<MeshError> {
+        None
+    }
 
     /// Sends the last messages and closes all connections.
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()>;
@@ -144,7 +150,11 @@ impl<B: Backend + ?Sized> Service<B> {
                 "this replica routes requests, but has no service address, so other replicas cannot forward any to it: set `service` to the URL at which they reach it"
             );
         }
-        let polled = backend.poll_state(cx);
+        let failure =
+            |backend: &mut B| Some(Err(ReplicaError::Duplicate(backend.take_mesh_failure()?)));
+        let polled = backend
+            .poll_state(cx)
+            .map(|it| it.or_else(|| failure(backend)));
         let is_leader = backend.state().leader() == Some(backend.identity().0);
         let address = backend.leader_address();
         self.shared.set_leader(address, is_leader);

@@ -16,12 +16,13 @@ use futures_sink::Sink;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::coop::{has_budget_remaining, unconstrained};
+use tokio_util::codec::Encoder;
 
 use super::error::MeshError;
 use super::handshake::FramedSocket;
 use super::sockets::Io;
-use super::tie_break::{Claim, DOUBT, Dialler, Standing};
-use crate::codec::{CLOSING, CodecError, Frame, Wire};
+use super::tie_break::{Claim, DOUBT, Dialler, Probe, Standing};
+use crate::codec::{CLOSING, CodecError, Frame, FrameCodec, MessageCodec, Wire};
 use crate::runtime::clock::now;
 
 /// How many keep-alives one poll reads before it lets other tasks run.
@@ -75,6 +76,13 @@ pub(super) struct Connection<M> {
     is_peer_closing: bool,
     /// This node has announced that it closes the connection.
     is_closing: bool,
+    /// What has become of the last ping.
+    pub(super) probe: Probe,
+    /// A ping or a pong is due.
+    owes_ping: bool,
+    owes_pong: bool,
+    /// The peer has refused this connection with [`Frame::Duplicate`], which `is_final` or not.
+    pub(super) refusal: Option<bool>,
 }
 
 impl<M> Connection<M> {
@@ -96,6 +104,10 @@ impl<M> Connection<M> {
             proof: None,
             is_peer_closing: false,
             is_closing: false,
+            probe: Probe::Open,
+            owes_ping: false,
+            owes_pong: false,
+            refusal: None,
         }
     }
 
@@ -107,6 +119,18 @@ impl<M> Connection<M> {
     /// The longest frame that the peer accepts. `None`: the peer has not said.
     pub(super) fn peer_max_frame_len(&self) -> Option<u32> {
         Some(self.socket.codec().agreement.max_frame_len).filter(|len| *len > 0)
+    }
+
+    /// Whether the two connections certainly lead to different processes.
+    pub(super) fn is_rival_of(&self, other: &Self) -> bool {
+        let [one, other] = [self, other].map(|it| it.socket.codec().agreement.process);
+        one.zip(other).is_some_and(|(one, other)| one != other)
+    }
+
+    /// Asks whether the peer's process is alive. Its backlog can still arrive after it has exited, so only an answer proves that.
+    pub(super) fn ping(&mut self, now: Instant) {
+        (self.probe, self.owes_ping) = (Probe::Open, true);
+        self.asked_at.get_or_insert(now);
     }
 
     /// The report for the node when this connection has ended. `is_closed`: it has ended without an error.
@@ -208,6 +232,28 @@ impl<M: Wire> Connection<M> {
         }
     }
 
+    /// Tells the peer that another process has its id. If that frame is lost, the peer dials again, and is told again.
+    pub(super) fn refuse_duplicate(mut self, is_final: bool) {
+        let (mut codec, mut bytes) = (FrameCodec::<M>::new(MessageCodec::new()), BytesMut::new());
+        let _ = codec.encode(Frame::Duplicate { is_final }, &mut bytes);
+        write_at_once(self.socket.get_mut(), bytes);
+    }
+
+    /// Sends the ping and the pong that are due.
+    #[cold]
+    fn send_probes(&mut self, cx: &mut Context<'_>) -> Result<(), CodecError> {
+        for (is_due, frame) in [
+            (&mut self.owes_ping, Frame::Ping),
+            (&mut self.owes_pong, Frame::Pong),
+        ] {
+            if *is_due && Pin::new(&mut self.socket).poll_ready(cx)?.is_ready() {
+                Pin::new(&mut self.socket).start_send(frame)?;
+                (*is_due, self.needs_flush) = (false, true);
+            }
+        }
+        Ok(())
+    }
+
     /// Sends a keep-alive if nothing was sent for a while.
     fn poll_keep_alive(
         &mut self,
@@ -215,6 +261,9 @@ impl<M: Wire> Connection<M> {
         cx: &mut Context<'_>,
         idle_timeout: Duration,
     ) -> Result<(), CodecError> {
+        if self.owes_ping || self.owes_pong {
+            self.send_probes(cx)?;
+        }
         let mut socket = Pin::new(&mut self.socket);
         if now >= self.sent_at + idle_timeout / KEEP_ALIVES {
             // A full socket needs no keep-alive: the peer still has to read what is in it.
@@ -266,6 +315,18 @@ impl<M: Wire> Connection<M> {
                 }
                 Some(Frame::KeepAlive) => self.hear(now),
                 Some(Frame::Closing) => self.is_peer_closing = true,
+                Some(Frame::Ping) => {
+                    self.owes_pong = true;
+                    cx.waker().wake_by_ref();
+                }
+                Some(Frame::Pong) => {
+                    self.probe = Probe::Answered;
+                    self.hear(now);
+                }
+                Some(Frame::Duplicate { is_final }) => {
+                    (self.refusal, self.is_peer_closing) = (Some(is_final), true);
+                    return Poll::Ready(Err(None));
+                }
                 None => return Poll::Ready(Err(None)),
             }
         }

@@ -15,9 +15,10 @@ use crate::codec::CodecError;
 use crate::types::error::debug_as_display;
 use crate::types::id::NodeId;
 
-/// A problem that a [`Mesh`](crate::transport::Mesh) reports. The mesh continues after each of them.
+/// A problem that a [`Mesh`](crate::transport::Mesh) reports. The mesh ends after [`Duplicate`](Self::Duplicate), and
+/// continues after all others.
 ///
-/// Only [`NotSent`](Self::NotSent) requires a fix in the program. The mesh recovers from the others by itself, and
+/// [`NotSent`](Self::NotSent) requires a fix in the program. The mesh recovers from the others by itself, and
 /// reports them only with [`report_transient`](crate::transport::MeshBuilder::report_transient).
 #[non_exhaustive]
 pub enum MeshError<I = NodeId> {
@@ -58,14 +59,20 @@ pub enum MeshError<I = NodeId> {
         /// The error from the listener.
         source: io::Error,
     },
+    /// A peer is connected to another live process that has this node's id and belongs to the same cluster, as after a copy of this
+    /// node's directory. This node lacks the votes and writes that the other one has acknowledged, so its mesh has ended.
+    Duplicate {
+        /// The peer that has refused this node.
+        peer: I,
+    },
 }
 
 impl<I> MeshError<I> {
     /// Returns `true` if the mesh recovers from this error by itself, by redialing the peer or retrying its listener.
-    /// Returns `false` only for [`NotSent`](Self::NotSent).
+    /// Returns `false` only for [`NotSent`](Self::NotSent) and [`Duplicate`](Self::Duplicate).
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        !matches!(self, Self::NotSent { .. })
+        !matches!(self, Self::NotSent { .. } | Self::Duplicate { .. })
     }
 
     /// Returns the peer whose connection was lost, or `None` if this error is not a lost connection.
@@ -75,7 +82,7 @@ impl<I> MeshError<I> {
             Self::Closed { peer } | Self::Silent { peer, .. } | Self::Broken { peer, .. } => {
                 Some(peer)
             }
-            Self::NotSent { .. } | Self::Listen { .. } => None,
+            Self::NotSent { .. } | Self::Listen { .. } | Self::Duplicate { .. } => None,
         }
     }
 }
@@ -94,6 +101,11 @@ impl<I: fmt::Debug> fmt::Display for MeshError<I> {
             Self::NotSent { peer, source } => {
                 write!(f, "dropped a message to {peer:?}: {source}")
             }
+            Self::Duplicate { peer } => write!(
+                f,
+                "this node is shut out, because {peer:?} is connected to another live process with this node's id: keep only that \
+                 process, or move this node's data aside before it replaces the other, because it lacks what the other has acknowledged"
+            ),
             Self::Listen { address, source } => {
                 f.write_str("cannot accept connections")?;
                 if let Some(address) = address {

@@ -96,10 +96,38 @@ pub(super) fn choose(first: Standing, second: Claim, idle_timeout: Duration) -> 
     }
 }
 
+/// What has become of a ping on the first connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Probe {
+    Open,
+    Answered,
+}
+
+/// Like [`choose`], if the second connection leads to another process than the first. That process has replaced the first one, or
+/// both run, as after a copy of a node's directory.
+///
+/// If the connections took turns, each copy would acknowledge a part of the log, and neither would have all of it. So the first
+/// process keeps its place while it speaks, and the second is refused once the first has answered a ping. A process that has restarted
+/// loses no time, because its old connection has long been silent when it sends its first message.
+pub(super) fn choose_process(
+    first: Standing,
+    probe: Probe,
+    second: Claim,
+    idle_timeout: Duration,
+) -> Option<Choice> {
+    match second {
+        Claim::Ended | Claim::Foreign | Claim::Silent => choose(first, second, idle_timeout),
+        _ if probe == Probe::Answered => Some(Choice::Refuse),
+        _ => (first.is_in_doubt || first.silence >= idle_timeout / DOUBT).then_some(Choice::Second),
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
     First,
     Second,
+    /// The first connection stays, and the process behind the second one is told that it is a duplicate.
+    Refuse,
 }
 
 #[cfg(test)]
@@ -148,6 +176,31 @@ mod tests {
             };
             let chosen = choose(first, second, idle);
             assert_eq!(chosen, expected, "{first:?}, {second:?}");
+        }
+    }
+
+    #[test]
+    fn another_process_replaces_only_one_that_has_fallen_silent() {
+        use Choice::{First, Refuse, Second};
+        use Probe::{Answered, Open};
+        let ms = Duration::from_millis;
+        for (is_in_doubt, silence, probe, second, expected) in [
+            (false, 99, Open, Claim::Proven, None),
+            (false, 100, Open, Claim::Proven, Some(Second)),
+            (true, 0, Open, Claim::Proven, Some(Second)),
+            (false, 0, Answered, Claim::Proven, Some(Refuse)),
+            (false, 0, Open, Claim::Unproven(ms(900)), None),
+            (false, 0, Answered, Claim::Unproven(ms(0)), Some(Refuse)),
+            (false, 0, Answered, Claim::Foreign, Some(First)),
+            (false, 0, Answered, Claim::Silent, None),
+        ] {
+            let silence = ms(silence);
+            let first = Standing {
+                is_in_doubt,
+                silence,
+            };
+            let chosen = choose_process(first, probe, second, ms(100 * u64::from(DOUBT)));
+            assert_eq!(chosen, expected, "{first:?}, {probe:?}, {second:?}");
         }
     }
 

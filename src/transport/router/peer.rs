@@ -134,7 +134,7 @@ impl<S, E> Connection<S, E> {
                     self.silent_ticks = 0;
                     match frame {
                         Frame::Message(message) => return Poll::Ready(Ok(message)),
-                        Frame::KeepAlive | Frame::Closing => continue,
+                        _ => continue,
                     }
                 }
                 Poll::Ready(Some(Err(error))) => End::Broken(error),

@@ -13,13 +13,14 @@ use bytes::BytesMut;
 use futures::SinkExt;
 use futures::channel::mpsc;
 use futures::future;
-use streamraft::codec::{Hello, MessageCodec, Wire};
+use streamraft::codec::{MessageCodec, Wire};
 use streamraft::groups::Groups;
 use streamraft::raft::{AppendEntries, LogHeader, LogLimits, MemoryLog, Raft, RaftMessage};
-use streamraft::store::MemoryStore;
+use streamraft::store::{MemoryStore, VoteStore};
 use streamraft::transport::{MeshStats, PeerAddr};
 use streamraft::{
-    LogPosition, MembershipVersion, Message, MessageKind, Node, NodeState, NodeType, Over,
+    Leadership, LogPosition, MembershipVersion, Message, MessageKind, Node, NodeState, NodeType,
+    Over,
 };
 use support::sample;
 use tokio::io::{
@@ -457,10 +458,9 @@ async fn a_node_of_the_first_release_can_change_its_connection_and_follows_a_cha
     polling.abort();
 }
 
-/// On a slow link, a peer doubts its connection and replaces it. The old one still delivers its backlog for a second. A rival with
-/// the same id goes on forever.
+/// On a slow link, a peer doubts its connection and replaces it. The old one still delivers its backlog for a second.
 #[tokio::test(start_paused = true)]
-async fn only_a_lasting_contest_is_logged_as_a_duplicate_id() {
+async fn a_peer_that_replaces_its_connection_is_no_duplicate() {
     let plain = Message::new(1, MembershipVersion::new(1, 2), MessageKind::TimeoutNow);
     let (mut proven, mut header) = (plain.clone(), LogHeader::new(1, 0));
     (proven.cluster_id, header.cluster_id) = (7, 7);
@@ -473,8 +473,9 @@ async fn only_a_lasting_contest_is_logged_as_a_duplicate_id() {
         mesh.remove_peer(&2); // it never starts, which has its own warning
         mesh.feed((2, proven.clone())).await.unwrap();
         let polling = tokio::spawn(mesh.count());
+        let peer = Mesh::builder(CLUSTER, 1_u64).build().unwrap();
         let dial = async || {
-            let (hello, line) = (Hello::new(CLUSTER, 1_u64), network.dial(1, 3).await);
+            let (hello, line) = (peer.hello(), network.dial(1, 3).await);
             hello.handshake_carrying(line.unwrap()).await.unwrap().1
         };
         let mut current = dial().await;
@@ -493,18 +494,87 @@ async fn only_a_lasting_contest_is_logged_as_a_duplicate_id() {
             }
         }
         assert_eq!(log.lines(), [""; 0], "{message:?}");
-
-        let mut rivals = [current, dial().await];
-        for _ in 0..120 {
-            for rival in &mut rivals {
-                if rival.send(message.clone()).await.is_err() {
-                    *rival = dial().await;
-                }
-            }
-            sleep(MS * 100).await;
-        }
-        assert_eq!(log.count("two nodes have this id"), 1, "{message:?}");
-        assert_eq!(log.lines().len(), 1, "{:#?}", log.lines());
         polling.abort();
     }
+}
+
+/// Starts a node of this cluster with the data on this disk. Its task returns the errors of its mesh.
+fn start_on(network: &Network, host: u64, disk: &MemoryStore<u64>) -> Process {
+    let config = Config::with_id(host % 10, 1..=3).unwrap().cluster(CLUSTER);
+    let node = TinyRaft::new(config.seed(host).restore(disk.saved())).unwrap();
+    let node = node.durable(disk.clone());
+    let view = node.leadership();
+    let errors = node.over(network.mesh(CLUSTER, host));
+    let errors = errors.filter_map(|it| future::ready(it.err().map(|it| it.to_string())));
+    (view, tokio::spawn(errors.collect()))
+}
+
+type Process = (Leadership<u64>, JoinHandle<Vec<String>>);
+
+/// Returns the disks and the processes of a cluster, and the index of its leader.
+async fn durable_cluster(network: &Network) -> ([MemoryStore<u64>; 3], [Process; 3], usize) {
+    let disks = [(); 3].map(|()| MemoryStore::new());
+    let nodes = [1, 2, 3].map(|host| start_on(network, host, &disks[host as usize - 1]));
+    sleep(S * 5).await;
+    let leader = nodes.iter().position(|it| it.0.is_leader()).unwrap();
+    network.0.lock().unwrap().are_reused = true;
+    (disks, nodes, leader)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_of_a_running_node_is_shut_out_and_says_why() {
+    for offset in 0..3 {
+        let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+        let network = Network::default();
+        let (disks, nodes, leader) = durable_cluster(&network).await;
+        let (copied, token) = ((leader + offset) % 3, nodes[leader].0.token());
+        let mut disk = MemoryStore::new();
+        let saved = disks[copied].saved().unwrap();
+        let saving = future::poll_fn(|cx| Pin::new(&mut disk).poll_save(cx, &saved));
+        saving.await.unwrap();
+        let (_, copy) = start_on(&network, copied as u64 + 11, &disk);
+        let errors = tokio::time::timeout(S * 3, copy).await.unwrap().unwrap();
+        let reason = "is connected to another live process with this node's id";
+        assert!(errors[0].contains(reason), "{errors:?}");
+        sleep(S * 20).await;
+        assert!(log.count("two nodes have this id") > 0);
+        assert_eq!(nodes[leader].0.token(), token);
+        assert!(nodes.iter().all(|it| !it.1.is_finished()));
+        nodes.iter().for_each(|it| it.1.abort());
+    }
+}
+
+/// Without a store, the second process may be a replacement that has started early.
+#[tokio::test(start_paused = true)]
+async fn a_second_process_without_a_store_waits_until_the_first_has_exited() {
+    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+    let (network, start) = (Network::default(), KINDS[0].1);
+    let mut nodes = cluster(&network, start, [1, 2, 3]).await;
+    network.0.lock().unwrap().are_reused = true;
+    let (first, index) = (leader(&nodes), leader(&nodes) as usize % 3);
+    let second = start(&network, index as u64 + 11);
+    assert_eq!(watch(&nodes, S * 6).await.1, [first]);
+    assert!(log.count("two nodes have this node's id") > 0);
+    std::mem::replace(&mut nodes[index], second).task.abort();
+    nodes.remove((index + 1) % 3).task.abort();
+    sleep(S * 6).await;
+    assert!(nodes.iter().any(Running::leads));
+}
+
+/// The host loses power, so its connections stay open. The restarted node is needed for the quorum.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_restarts_behind_a_half_open_connection_rejoins_at_once() {
+    let network = Network::default();
+    let (disks, nodes, leader) = durable_cluster(&network).await;
+    let (index, host) = ((leader + 1) % 3, (leader as u64 + 1) % 3 + 1);
+    network.forget(&[host], &[1, 2, 3]);
+    nodes[index].1.abort();
+    // Only the restarted node can dial.
+    network.0.lock().unwrap().gone.push(host);
+    let (mut view, task) = start_on(&network, host, &disks[index]);
+    let began = Instant::now();
+    while view.changed().await.unwrap().leader().is_none() {}
+    assert!(began.elapsed() < MS * 300, "{:?}", began.elapsed());
+    sleep(S * 10).await;
+    assert!(!task.is_finished());
 }

@@ -18,6 +18,8 @@ pub(super) struct Lapses {
     long_lease: Option<Nanos>,
     /// When this node's lease was last renewed, from its expiry until there is a leader again.
     renewed_at: Option<Timestamp>,
+    /// The term in which this node has explained why it refuses its own leader.
+    explained_term: Option<u64>,
     dropouts: DropoutLog,
     /// The gap that the owner has yet to warn of.
     unlogged_gap: Option<Duration>,
@@ -35,6 +37,37 @@ impl<I: Id> Election<I> {
             let lapses = self.warnings.lapses();
             (lapses.replaced, lapses.long_lease) = (Some((leader, now)), long_lease);
         }
+    }
+
+    /// This node withholds its vote from this peer. If that is its leader, the peer has restarted, and does not know of its extended
+    /// lease. It may well win the election, so no winner would report the wait.
+    #[cold]
+    pub(super) fn note_refused_candidate(&mut self, now: Timestamp, index: usize) {
+        if !self.is_leader(index) || self.asked() == 0 || self.settings.has_groups {
+            return;
+        }
+        let term = Some(self.term());
+        if std::mem::replace(&mut self.warnings.lapses().explained_term, term) != term
+            && self.allow_warning(now).is_some()
+        {
+            let [lease, left] =
+                [self.withhold_span(), self.free_at(now).since(now)].map(Duration::from_nanos);
+            tracing::warn!(
+                node = ?self.settings.me,
+                "the leader has restarted or stepped down, but delays had extended its lease to {lease:?}, so the election waits for \
+                 another {left:.1?}"
+            );
+        }
+    }
+
+    /// The longest lease for which a failover can have to wait.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn max_lease(&self) -> Duration {
+        Duration::from_nanos(
+            self.settings
+                .lease()
+                .saturating_add(self.settings.max_extra),
+        )
     }
 
     /// Call it before this leader gives up an expired lease. A stall and a slow store have their own warnings and remedies.

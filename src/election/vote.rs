@@ -91,6 +91,7 @@ impl<I: Id> Election<I> {
         let round = request.round;
         if self.withholds_vote(now) {
             self.count_withheld();
+            self.note_refused_candidate(now, index);
             self.keep_withheld(index, request);
             let granted = false;
             self.reply(index, Reply::PreVote { round, granted });

@@ -3,7 +3,7 @@
 
 pub(crate) mod adapter;
 pub(crate) mod closing;
-mod link;
+pub(super) mod link;
 mod outgoing;
 pub(crate) mod over;
 

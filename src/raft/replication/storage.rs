@@ -152,7 +152,7 @@ impl<I: Id> Replication<I> {
     /// node would notice (hashicorp/raft#503).
     pub(super) fn flush_deadline(&self) -> Option<Instant> {
         let leads = matches!(self.role, LogRole::Leader(_));
-        let began = self.store.flush_began().filter(|_| leads)?;
+        let began = self.store.flush_awaited_since().filter(|_| leads)?;
         // A single entry can be many times as large as a flush should be.
         let excess = (self.store.flushing_bytes() / self.max_flush()).saturating_sub(1);
         let more = match excess {

@@ -3,7 +3,7 @@
 //! There is no queue. At most one write of each kind waits, and one range of entries. One flush runs at a time. Everything that
 //! is written meanwhile is part of the next one (group commit).
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -73,6 +73,8 @@ enum Durability {
 #[derive(Clone, Copy, Debug)]
 struct RunningFlush {
     began: Instant,
+    /// For how long the whole process has stalled since then.
+    stalled: Duration,
     /// The index of the last entry that the flush makes durable.
     last: u64,
 }
@@ -285,6 +287,7 @@ impl<I: Id> WriteBehind<I> {
         self.advance(Durability::Written, Durability::Flushing);
         self.flush = Some(RunningFlush {
             began: now,
+            stalled: Duration::ZERO,
             last: self.written,
         });
     }
@@ -335,6 +338,18 @@ impl<I: Id> WriteBehind<I> {
     /// When the running flush began.
     pub(super) fn flush_began(&self) -> Option<Instant> {
         self.flush.as_ref().map(|flush| flush.began)
+    }
+
+    /// The process has not run from `from` until `now`, so it could not have seen the running flush end.
+    pub(super) fn excuse_stall(&mut self, from: Instant, now: Instant) {
+        if let Some(flush) = &mut self.flush {
+            flush.stalled += now.saturating_duration_since(from.max(flush.began));
+        }
+    }
+
+    /// When the running flush would have begun without the stalls of the process.
+    pub(super) fn flush_awaited_since(&self) -> Option<Instant> {
+        self.flush.as_ref().map(|flush| flush.began + flush.stalled)
     }
 
     /// How many bytes one flush should hold.

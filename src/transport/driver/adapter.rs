@@ -10,7 +10,7 @@ use futures_sink::Sink;
 use pin_project::pin_project;
 
 use super::ROUNDS;
-use super::link::{Link, Progress, RECEIVE_FAILED, SEND_FAILED};
+use super::link::{Link, Progress, SEND_FAILED};
 use crate::node::contract::AsNode;
 use crate::runtime::flag::Flag;
 use crate::types::error::Error;
@@ -204,7 +204,7 @@ where
                     return Poll::Ready(Some(Ok(Inbound::FromNode(from, message))));
                 }
                 Some(Ok(_)) => {} // the node has ended
-                Some(Err(error)) => this.link.as_mut().warn(RECEIVE_FAILED, &error),
+                Some(Err(error)) => this.link.as_mut().log_receive_error(&error),
                 None => {
                     let stop = this.is_stop_requested.as_deref();
                     this.link.on_ended(stop.is_some_and(Flag::is_raised));

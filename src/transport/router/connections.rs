@@ -18,6 +18,7 @@ use super::peer::{End, Peer, TICKS};
 use crate::codec::{Frame, Wire};
 use crate::runtime::clock::{Alarm, now};
 use crate::transport::driver::ROUNDS;
+use crate::transport::driver::link::mark_error;
 use crate::transport::presence::Presence;
 use crate::transport::turns::poll_in_turn;
 use crate::types::id::Id;
@@ -58,7 +59,8 @@ const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// - **Identity.** The node trusts the id that comes with a connection, and the ids need not be known in advance.
 ///   Anyone who can get a connection into the stream under a voter's id can vote in that voter's name.
 /// - **A new connection** to a peer carries all later messages to that peer. The previous connection is still read
-///   until it ends, so two nodes may dial each other at the same time. A third connection replaces the oldest one.
+///   until it ends, so two nodes may dial each other at the same time. A third connection replaces the oldest one. Unlike a `Mesh`,
+///   this transport cannot tell two processes with the same id apart.
 /// - **Dead connections.** Each connection sends a [`Frame::KeepAlive`] three times per
 ///   [`idle_timeout`](Self::idle_timeout). A connection is dropped if it fails, ends, or stays silent for that timeout.
 ///   Its sink need not be usable after an error.
@@ -246,11 +248,17 @@ where
             End::Broken(source) => ConnectionError::Broken { peer, source },
         };
         let Some(report) = report else {
-            return Poll::Ready(Err(error));
+            return Poll::Ready(Err(marked(error)));
         };
         self.lost = Some(error);
         Poll::Ready(Ok(report))
     }
+}
+
+/// Every planned stop of a peer closes its connection, which deserves no warning. A `Dialer` warns if the peer stays away.
+fn marked<I, E>(error: ConnectionError<I, E>) -> ConnectionError<I, E> {
+    mark_error(matches!(error, ConnectionError::Closed { .. }));
+    error
 }
 
 /// Only the stream of connections is pinned, and it is in a box.
@@ -276,7 +284,7 @@ where
             None => this.receiver = Some(cx.waker().clone()),
         }
         if let Some(error) = this.lost.take() {
-            return Poll::Ready(Some(Err(error)));
+            return Poll::Ready(Some(Err(marked(error))));
         }
         this.tick(cx);
         // The peers get the turn after a refusal, so that a flood of refused connections cannot silence them.

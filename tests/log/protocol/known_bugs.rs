@@ -344,6 +344,22 @@ fn hashicorp_503_a_leader_with_a_hung_disk_steps_down() {
     panic!("it still leads");
 }
 
+/// A single node keeps leading through a freeze of its process, as does a leader with a long lease.
+#[test]
+fn a_freeze_does_not_count_as_the_time_of_a_flush() {
+    let mut node = One::new(1).lead();
+    node.propose(1);
+    node.begin_flush();
+    node.now += ms(5_000);
+    let resumed = node.now;
+    while node.leads() {
+        assert!(node.now < resumed + ms(200), "it still leads");
+        node.raft.handle_timeout(node.now);
+        node.now += ms(10);
+    }
+    assert!(node.now > resumed + ms(100), "{:?}", node.now - resumed);
+}
+
 /// A leader with a slow disk keeps leading.
 #[test]
 fn hashicorp_503_a_leader_with_a_slow_disk_keeps_leading() {

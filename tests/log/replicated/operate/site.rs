@@ -67,7 +67,7 @@ impl Kind for () {
 }
 
 /// Longer than a node waits without a leader before it logs its position or acts on the setting.
-pub(super) const OUTAGE: Duration = Duration::from_secs(6);
+pub(super) const OUTAGE: Duration = Duration::from_secs(11);
 
 /// Lets time pass in which the nodes only wait. The site's clock needs a thread switch for every 2 ms, which takes ten times as long on
 /// an overloaded host. Do not use this while a node must hear from a peer or a disk in time.

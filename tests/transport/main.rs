@@ -7,6 +7,7 @@ mod codec;
 mod connections;
 mod contract;
 mod durable;
+mod embedding;
 mod explanations;
 mod floods;
 mod memory;

@@ -60,7 +60,8 @@ impl Replica {
     /// progress. A stuck runtime also cannot cancel the job or return from `main` after the replica has stopped.
     ///
     /// # Errors
-    /// Fails if the vote cannot be saved. Exit the process and let the platform restart it.
+    /// Fails if the vote cannot be saved. Exit the process and let the platform restart it. After [`ReplicaError::Duplicate`], an
+    /// operator must move the data aside first.
     ///
     /// # Panics
     /// Resumes the panic if `job` panics. The replica gives up leadership first, so that its successor does not have to

@@ -78,6 +78,8 @@ pub(super) struct Connection<M> {
     is_closing: bool,
     /// What has become of the last ping.
     pub(super) probe: Probe,
+    /// When that ping was due. An idle connection is silent for good reason until then.
+    pinged_at: Instant,
     /// A ping or a pong is due.
     owes_ping: bool,
     owes_pong: bool,
@@ -104,7 +106,8 @@ impl<M> Connection<M> {
             proof: None,
             is_peer_closing: false,
             is_closing: false,
-            probe: Probe::Open,
+            probe: Probe::Answered,
+            pinged_at: now,
             owes_ping: false,
             owes_pong: false,
             refusal: None,
@@ -129,8 +132,10 @@ impl<M> Connection<M> {
 
     /// Asks whether the peer's process is alive. Its backlog can still arrive after it has exited, so only an answer proves that.
     pub(super) fn ping(&mut self, now: Instant) {
-        (self.probe, self.owes_ping) = (Probe::Open, true);
-        self.asked_at.get_or_insert(now);
+        if mem::replace(&mut self.probe, Probe::Open) == Probe::Answered {
+            (self.owes_ping, self.pinged_at) = (true, now);
+            self.asked_at.get_or_insert(now);
+        }
     }
 
     /// The report for the node when this connection has ended. `is_closed`: it has ended without an error.
@@ -162,14 +167,14 @@ impl<M> Connection<M> {
 
     /// When nothing has arrived for so long that a new connection of the same node counts.
     pub(super) fn silent_at(&self, idle_timeout: Duration) -> Instant {
-        self.received_at + idle_timeout / DOUBT
+        self.received_at.max(self.pinged_at) + idle_timeout / DOUBT
     }
 
     pub(super) fn standing(&self, now: Instant, idle_timeout: Duration) -> Standing {
         let doubted_at = self.doubted_at(idle_timeout);
         Standing {
             is_in_doubt: doubted_at.is_some_and(|at| now >= at),
-            silence: now.saturating_duration_since(self.received_at),
+            silence: now.saturating_duration_since(self.received_at.max(self.pinged_at)),
         }
     }
 
@@ -324,6 +329,7 @@ impl<M: Wire> Connection<M> {
                     self.hear(now);
                 }
                 Some(Frame::Duplicate { is_final }) => {
+                    let is_final = is_final && self.socket.codec().agreement.process.is_some();
                     (self.refusal, self.is_peer_closing) = (Some(is_final), true);
                     return Poll::Ready(Err(None));
                 }

@@ -103,8 +103,8 @@ impl<I: fmt::Debug> fmt::Display for MeshError<I> {
             }
             Self::Duplicate { peer } => write!(
                 f,
-                "this node is shut out, because {peer:?} is connected to another live process with this node's id: keep only that \
-                 process, or move this node's data aside before it replaces the other, because it lacks what the other has acknowledged"
+                "this node is shut out, because {peer:?} is connected to another live process with this node's id: keep that \
+                 process, and do not restart this one before you have moved its data aside, because it lacks what the other has acknowledged"
             ),
             Self::Listen { address, source } => {
                 f.write_str("cannot accept connections")?;

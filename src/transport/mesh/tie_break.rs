@@ -74,7 +74,7 @@ pub(super) enum Claim {
 pub(super) struct Standing {
     /// The peer has left a question unanswered for too long, see [`DOUBT`].
     pub(super) is_in_doubt: bool,
-    /// How long nothing has arrived.
+    /// How long nothing has arrived, counted from the last ping at the earliest.
     pub(super) silence: Duration,
 }
 
@@ -107,8 +107,8 @@ pub(super) enum Probe {
 /// both run, as after a copy of a node's directory.
 ///
 /// If the connections took turns, each copy would acknowledge a part of the log, and neither would have all of it. So the first
-/// process keeps its place while it speaks, and the second is refused once the first has answered a ping. A process that has restarted
-/// loses no time, because its old connection has long been silent when it sends its first message.
+/// process is pinged when the second connects, and again when the second speaks, and keeps its place if it answers. A process that has
+/// restarted loses no time, because the first ping has expired before it campaigns.
 pub(super) fn choose_process(
     first: Standing,
     probe: Probe,

@@ -53,6 +53,8 @@ struct Hosts {
     slow: Option<u64>,
     /// The addresses of the other cluster, from 11 on, now belong to hosts 1 to 3.
     are_reused: bool,
+    /// Even the leader's connections are mostly silent.
+    has_rare_heartbeats: bool,
 }
 
 /// One end of a connection.
@@ -501,6 +503,10 @@ async fn a_peer_that_replaces_its_connection_is_no_duplicate() {
 /// Starts a node of this cluster with the data on this disk. Its task returns the errors of its mesh.
 fn start_on(network: &Network, host: u64, disk: &MemoryStore<u64>) -> Process {
     let config = Config::with_id(host % 10, 1..=3).unwrap().cluster(CLUSTER);
+    let config = match network.0.lock().unwrap().has_rare_heartbeats {
+        true => config.election_timeout(S * 2).heartbeat_interval(MS * 500),
+        false => config,
+    };
     let node = TinyRaft::new(config.seed(host).restore(disk.saved())).unwrap();
     let node = node.durable(disk.clone());
     let view = node.leadership();
@@ -515,7 +521,7 @@ type Process = (Leadership<u64>, JoinHandle<Vec<String>>);
 async fn durable_cluster(network: &Network) -> ([MemoryStore<u64>; 3], [Process; 3], usize) {
     let disks = [(); 3].map(|()| MemoryStore::new());
     let nodes = [1, 2, 3].map(|host| start_on(network, host, &disks[host as usize - 1]));
-    sleep(S * 5).await;
+    sleep(S * 10).await;
     let leader = nodes.iter().position(|it| it.0.is_leader()).unwrap();
     network.0.lock().unwrap().are_reused = true;
     (disks, nodes, leader)
@@ -523,9 +529,10 @@ async fn durable_cluster(network: &Network) -> ([MemoryStore<u64>; 3], [Process;
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_of_a_running_node_is_shut_out_and_says_why() {
-    for offset in 0..3 {
+    for (offset, has_rare_heartbeats) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
         let (log, _guard) = support::traces::listen(tracing::Level::WARN);
         let network = Network::default();
+        network.0.lock().unwrap().has_rare_heartbeats = has_rare_heartbeats;
         let (disks, nodes, leader) = durable_cluster(&network).await;
         let (copied, token) = ((leader + offset) % 3, nodes[leader].0.token());
         let mut disk = MemoryStore::new();
@@ -533,7 +540,7 @@ async fn a_copy_of_a_running_node_is_shut_out_and_says_why() {
         let saving = future::poll_fn(|cx| Pin::new(&mut disk).poll_save(cx, &saved));
         saving.await.unwrap();
         let (_, copy) = start_on(&network, copied as u64 + 11, &disk);
-        let errors = tokio::time::timeout(S * 3, copy).await.unwrap().unwrap();
+        let errors = tokio::time::timeout(S * 6, copy).await.unwrap().unwrap();
         let reason = "is connected to another live process with this node's id";
         assert!(errors[0].contains(reason), "{errors:?}");
         sleep(S * 20).await;

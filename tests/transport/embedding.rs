@@ -198,6 +198,7 @@ enum Work {
     StopsEarly,
     LosesItsSource,
     LeavesASecondGate,
+    PollsForBatches,
     Ticks,
     IsDroppedBetweenTerms,
     Panics,
@@ -219,6 +220,7 @@ async fn consume(view: Leadership<u64>, node: NodeHandle<Command<u64>>, work: Wo
             term = terms.next().await.unwrap();
         }
         Work::LeavesASecondGate => drop(term.gate(items())),
+        Work::PollsForBatches => drop(term.gate(items()).count().await),
         Work::Ticks => assert!(term.tick(SECOND).await),
         _ => {}
     }
@@ -238,6 +240,7 @@ async fn a_job_that_has_finished_its_input_leaves_its_node_fit_and_any_other_end
         StopsEarly,
         LosesItsSource,
         LeavesASecondGate,
+        PollsForBatches,
         Ticks,
         IsDroppedBetweenTerms,
         Panics,

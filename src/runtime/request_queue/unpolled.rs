@@ -44,7 +44,7 @@ pub(super) struct Pulse {
     /// How often the node has answered that flag. It answers its first poll unasked.
     beats: AtomicU64,
     creator: Caller,
-    /// Provides the timer for callers outside a runtime.
+    /// Provides the timer, because a caller may have no runtime, or one without timers.
     runtime: OnceLock<Handle>,
 }
 
@@ -100,10 +100,7 @@ impl Pulse {
         loop {
             let mut due = None;
             poll_fn(|cx| {
-                let runtime = self.runtime.get();
-                let _context = runtime
-                    .filter(|_| Handle::try_current().is_err())
-                    .map(Handle::enter);
+                let _context = self.runtime.get().map(Handle::enter);
                 let due = *due.get_or_insert_with(|| now() + CHECK_INTERVAL);
                 // tokio's timer panics if the node has outlived its runtime.
                 let polled = catch_unwind(AssertUnwindSafe(|| alarm.poll(due, cx)));

@@ -26,6 +26,10 @@ use crate::raft::terms::Terms;
 use crate::types::id::Id;
 use crate::types::message::LogPosition;
 
+/// A probe is repeated after each heartbeat, with its entries if they have at most this many bytes. Longer ones may still be on their
+/// way, and their copies would pile up behind them.
+const MAX_REPEATED: usize = 8 << 10;
+
 #[derive(Clone, Debug)]
 pub(super) struct FollowerProgress<I> {
     pub(super) id: I,
@@ -231,11 +235,13 @@ impl<I> FollowerProgress<I> {
                 return Some(RaftMessage::InstallSnapshot(sender.next_part(log)?));
             }
             ProgressState::Probe { has_sent } => {
-                if std::mem::replace(has_sent, true) && !is_due {
+                let is_repeat = std::mem::replace(has_sent, true);
+                if is_repeat && !is_due {
                     return None;
                 }
                 let found = log.tail.get(self.next, log.limits.message);
-                found.map(|(batch, _)| batch)
+                let batch = found.map(|(batch, _)| batch);
+                batch.filter(|it| !is_repeat || it.size() <= MAX_REPEATED)
             }
             ProgressState::Replicate => match self.next_batch(log) {
                 None if is_due && self.lacks_something(log) || self.needs_commit(log) => None,

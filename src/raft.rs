@@ -23,6 +23,7 @@ mod compaction;
 mod entry;
 mod error;
 mod feed;
+mod flow;
 pub(crate) mod history;
 mod leader_finder;
 mod limits;
@@ -55,7 +56,7 @@ pub use message::RaftMessage;
 #[doc(hidden)]
 pub use message::{
     AppendEntries, AppendEntriesResponse, Conflict, Forward, InstallSnapshot,
-    InstallSnapshotResponse, LogHeader, ReadIndexResponse, Report,
+    InstallSnapshotResponse, LogHeader, Part, ReadIndexResponse, Receipt, Report, Whole,
 };
 pub use node::Raft;
 #[cfg(feature = "replicated")]

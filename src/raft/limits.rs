@@ -55,6 +55,8 @@ impl LogLimits {
 
     /// Sets the maximum size of the entries, or of the snapshot part, in one message. A larger entry is sent alone. The
     /// default is 256 KiB, and the range is 1 to [`MAX_AT_ONCE`](Self::MAX_AT_ONCE).
+    ///
+    /// A [`Raft`](super::Raft) passes a long message to its transport in parts, so this limit need not fit into a frame.
     pub fn message(mut self, bytes: usize) -> Self {
         self.message = bytes;
         self
@@ -62,7 +64,8 @@ impl LogLimits {
 
     /// Sets how many bytes of entries or snapshot parts the leader may have in flight to one follower before it waits
     /// for a response. At least one message is always sent. The default is 4 MiB, and the maximum is the value of
-    /// [`uncommitted`](Self::uncommitted).
+    /// [`uncommitted`](Self::uncommitted). On a slow link, most of these bytes wait in the leader, so that they do not
+    /// delay its heartbeats.
     pub fn window(mut self, bytes: u64) -> Self {
         self.window = bytes;
         self

@@ -35,6 +35,11 @@ pub enum RaftMessage<I = NodeId> {
     Forward(Forward),
     #[doc(hidden)]
     ReadIndexResponse(ReadIndexResponse),
+    // Boxed, because it would make every message larger.
+    #[doc(hidden)]
+    Part(Box<Part>),
+    #[doc(hidden)]
+    Receipt(Receipt),
     /// A kind of message that this version does not know. A codec returns this variant for a message from a newer
     /// version. A node counts it in [`LogStats::unsupported`](super::LogStats::unsupported), and never sends it.
     #[cfg_attr(feature = "serde", serde(skip))]
@@ -264,6 +269,80 @@ impl ReadIndexResponse {
     }
 }
 
+/// A piece of a long message. Only a peer that has sent a [`Receipt`] gets one.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Part {
+    /// The header of the long message.
+    pub header: LogHeader,
+    /// The receipt repeats it. A part that is sent again gets a new number.
+    pub number: u64,
+    /// The same for all parts of one message.
+    pub id: u64,
+    pub whole: Whole,
+    /// The length of the data of all parts, and the position of this part's data.
+    pub len: u64,
+    pub offset: u64,
+    pub data: Bytes,
+}
+
+impl Part {
+    /// Creates a part that has all the data of its message.
+    #[must_use]
+    pub fn new(header: LogHeader, id: u64, whole: Whole, data: Bytes) -> Self {
+        Self {
+            header,
+            number: 0,
+            id,
+            whole,
+            len: data.len() as u64,
+            offset: 0,
+            data,
+        }
+    }
+}
+
+/// The kind and the other fields of the message to which a [`Part`] belongs.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub enum Whole {
+    /// An [`AppendEntries`]. The data is the records of its batch.
+    Entries {
+        previous: LogPosition,
+        commit: u64,
+        term: u64,
+    },
+    /// An [`InstallSnapshot`].
+    Snapshot {
+        attempt: u32,
+        snapshot: Snapshot,
+        offset: u64,
+    },
+    /// A [`Forward`]. The data is its proposals, as the records of a batch.
+    Proposals { read: Option<u64> },
+}
+
+/// Says that a [`Part`] or a mark has arrived. It promises nothing about the receiver's log or disk.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Receipt {
+    pub header: LogHeader,
+    pub number: u64,
+}
+
+impl Receipt {
+    #[must_use]
+    pub fn new(header: LogHeader, number: u64) -> Self {
+        Self { header, number }
+    }
+}
+
 impl<I> RaftMessage<I> {
     /// Returns the approximate size in bytes.
     #[must_use]
@@ -272,6 +351,7 @@ impl<I> RaftMessage<I> {
             Self::AppendEntries(append) => append.entries.as_ref().map_or(0, Batch::size),
             Self::InstallSnapshot(install) => install.part.data.len(),
             Self::Forward(forward) => forward.proposals.iter().map(Bytes::len).sum(),
+            Self::Part(part) => part.data.len(),
             _ => 0,
         };
         64 + payload

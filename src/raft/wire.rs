@@ -41,7 +41,7 @@ mod bytes {
 
     /// The tag of an election message, and the number of known tags. Serde writes each variant's number as its tag.
     const ELECTION: u32 = 0;
-    const TAGS: u32 = 8;
+    const TAGS: u32 = 10;
 
     impl<I: Id + Serialize + DeserializeOwned> Wire for RaftMessage<I> {
         const NAME: &'static str = "log";
@@ -64,6 +64,8 @@ mod bytes {
                 Self::Report(message) => &message.header,
                 Self::Forward(message) => &message.header,
                 Self::ReadIndexResponse(message) => &message.header,
+                Self::Part(message) => &message.header,
+                Self::Receipt(message) => &message.header,
                 Self::Unknown => return None,
             };
             // Only a founded cluster has a log.
@@ -98,11 +100,14 @@ mod bytes {
     const MAX_OVERHEAD: usize = 103;
 
     impl LogLimits {
-        /// Returns the length of the longest frame that nodes with these limits send, in bytes.
+        /// Returns the length of the longest frame in bytes, if nodes with these limits send each message whole.
         ///
-        /// Pass it to [`max_frame_len`] of the [`Mesh`](crate::transport::Mesh) or the codec. With the default limits,
-        /// the result is slightly over 1 MiB, which is enough for one proposal of the maximum size. All nodes must use
-        /// the same value, so while their limits differ, use the largest result.
+        /// A [`Raft`](crate::raft::Raft) sends long messages in parts, which fit the default limit of a codec. Messages
+        /// stay whole only if either side is a release before 0.3, or a bare [`Replication`](crate::raft::Replication).
+        ///
+        /// In that case, pass the result to [`max_frame_len`] of the [`Mesh`](crate::transport::Mesh) or the codec. With
+        /// the default limits, it is slightly over 1 MiB. All nodes must use the same value, so while their limits
+        /// differ, use the largest result.
         ///
         /// [`max_frame_len`]: crate::codec::MessageCodec::max_frame_len
         #[must_use]

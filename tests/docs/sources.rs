@@ -8,7 +8,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use crate::{files, read, root};
 
 /// The cores, and the modules that they use.
-const PURE: [&str; 11] = [
+const PURE: [&str; 12] = [
     "diagnostics::drop_log",
     "diagnostics::fault_log",
     "diagnostics::lease_log",
@@ -17,6 +17,7 @@ const PURE: [&str; 11] = [
     "diagnostics::outage_log",
     "diagnostics::store_watch",
     "election",
+    "raft::flow",
     "raft::replication",
     "register_election",
     "types",

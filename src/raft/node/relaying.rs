@@ -113,6 +113,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             relaying.is_holding = must_wait || relaying.oversight.holds_requests;
             relaying.relay.poll_reports(now, &mut self.core, cx);
             if !relaying.is_holding {
+                relaying
+                    .relay
+                    .note_transfers(self.flow.transfers(&self.core));
                 relaying.relay.poll_requests(now, &mut self.core, cx);
             }
         }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::{Attempt, FIRST_RETRY};
 use crate::diagnostics::notices::CALM_PERIOD;
+use crate::raft::flow::Transfers;
 
 /// A probe repeats the newest late writes that fit into this many bytes, and at least one.
 const PROBE_BYTES: usize = 32 << 10;
@@ -61,6 +62,7 @@ pub(super) struct LossDetector {
     /// For each size of a backlog, the time per byte that the last write behind such a backlog took, and when that was measured.
     time_per_byte: [Option<(Duration, Instant)>; SIZES],
     next_probe: Option<Instant>,
+    transfers: Transfers,
 }
 
 impl LossDetector {
@@ -103,6 +105,10 @@ impl LossDetector {
         }
     }
 
+    pub(super) fn note_transfers(&mut self, transfers: Transfers) {
+        self.transfers = transfers;
+    }
+
     /// Whether a later write has overtaken this one. The usual pause still applies, because a transport may reorder messages.
     pub(super) fn is_lost(&self, now: Instant, sent: &Sent) -> bool {
         sent.latest < self.delivered && now >= sent.attempt.retry_at
@@ -114,14 +120,19 @@ impl LossDetector {
             .size_class()
             .and_then(|it| *self.time_per_byte.get(it)?);
         let recent = measured.filter(|(_, at)| now < *at + CALM_PERIOD);
-        let per_byte = recent.map_or(Duration::ZERO, |(time, _)| SLOWEST.min(time * 2));
+        let per_byte = match self.transfers.progressed_at {
+            // The data may be this write, on its way to the leader or back as an entry.
+            Some(at) if now < at + FIRST_RETRY => SLOWEST,
+            _ => recent.map_or(Duration::ZERO, |(time, _)| SLOWEST.min(time * 2)),
+        };
         now >= sent.attempt.retry_at
             && now >= sent.began + MAX_TRANSIT.min(per_byte * sent.backlog())
     }
 
     /// Chooses the late writes that are sent again. Each comes with its key and its length.
     pub(super) fn probe<K>(&mut self, now: Instant, mut late: Vec<(K, usize, Sent)>) -> Vec<K> {
-        if self.next_probe.is_some_and(|at| now < at) {
+        // Behind a backlog, a copy could reach the leader after this node has reported the commit, and would be appended again.
+        if self.transfers.is_sending || self.next_probe.is_some_and(|at| now < at) {
             return Vec::new();
         }
         late.sort_unstable_by_key(|(_, _, sent)| sent.first);

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use streamraft::codec::{CodecError, DEFAULT_MAX_FRAME_LEN, MessageCodec, Wire};
 use streamraft::raft::{
     AppendEntries, AppendEntriesResponse, Batch, Conflict, Forward, InstallSnapshot,
-    InstallSnapshotResponse, LogHeader, LogLimits, MemoryLog, RaftMessage, ReadIndexResponse,
-    Snapshot, SnapshotPart,
+    InstallSnapshotResponse, LogHeader, LogLimits, MemoryLog, Part, RaftMessage, ReadIndexResponse,
+    Receipt, Snapshot, SnapshotPart, Whole,
 };
 use streamraft::transport::{Payload, Queueing};
 use streamraft::{LogPosition, MembershipVersion, Message, MessageKind, MsgRouter};
@@ -53,6 +53,11 @@ fn all_kinds() -> Vec<RaftMessage<u64>> {
     install.attempt = 2;
     let mut installed = InstallSnapshotResponse::new(head, snapshot, 4_100);
     (installed.attempt, installed.is_incomplete) = (2, true);
+    let part_of = |whole| {
+        let mut part = Part::new(head, 500, whole, Bytes::from_static(b"part"));
+        (part.number, part.len, part.offset) = (502, 20_000, 19_996);
+        RaftMessage::Part(Box::new(part))
+    };
     vec![
         election(MessageKind::TimeoutNow).into(),
         RaftMessage::AppendEntries(AppendEntries::new(head, at(6, 4), 3, entries(5, 7, 3))),
@@ -72,6 +77,18 @@ fn all_kinds() -> Vec<RaftMessage<u64>> {
             Some(9),
         )),
         RaftMessage::ReadIndexResponse(ReadIndexResponse::new(head, 9, 300)),
+        part_of(Whole::Entries {
+            previous: at(6, 4),
+            commit: 3,
+            term: 7,
+        }),
+        part_of(Whole::Snapshot {
+            attempt: 2,
+            snapshot,
+            offset: 4_096,
+        }),
+        part_of(Whole::Proposals { read: Some(9) }),
+        RaftMessage::Receipt(Receipt::new(head, 502)),
     ]
 }
 
@@ -175,7 +192,7 @@ fn decoding_damaged_bytes_does_not_panic() {
 #[test]
 fn decoding_any_bytes_does_not_panic() {
     let payload = prop::collection::vec(any::<u8>(), 0..100);
-    for_any(256, (payload, 0..8_u8), |(payload, tag)| {
+    for_any(256, (payload, 0..10_u8), |(payload, tag)| {
         let _ = read(&framed(&payload));
         let _ = read(&framed(
             &[&[streamraft::codec::WIRE_VERSION, tag], &*payload].concat(),
@@ -207,6 +224,10 @@ fn the_raft_wire_format_does_not_change() {
         "install_snapshot_response",
         "forward",
         "read_index_response",
+        "part_of_entries",
+        "part_of_snapshot",
+        "part_of_proposals",
+        "receipt",
     ];
     for (name, message) in names.into_iter().zip(all_kinds()) {
         let name = format!("payloads/{name}.hex");
@@ -223,7 +244,7 @@ fn messages_of_unknown_kinds_are_read_and_never_sent() {
     let newer = [before, &[0x55, 1, 2, 3]].concat();
     let unknown = election(MessageKind::Unknown);
     assert_eq!(read(&framed(&newer)).unwrap(), Some(unknown.clone().into()));
-    for tag in [8, 0x7f] {
+    for tag in [10, 0x7f] {
         let newer = framed(&[streamraft::codec::WIRE_VERSION + 1, tag, 1, 2, 3]);
         assert_eq!(read(&newer).unwrap(), Some(RaftMessage::Unknown));
     }

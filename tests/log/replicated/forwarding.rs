@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::{join, try_join_all};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use streamraft::raft::{LogLimits, RaftMessage};
+use streamraft::raft::{LogLimits, RaftMessage, Receipt};
 use tokio::time::Instant;
 
 use super::sessions::make_leader;
@@ -28,6 +28,29 @@ pub(super) async fn forwarded(
         true
     })));
     copy.unwrap()
+}
+
+/// Loses the writes that a follower forwards, as a leader does whose log is full. Their parts get receipts, so only the relay can
+/// repair the loss.
+async fn lose(group: &mut Group, [leader, follower]: [u64; 2], writes: &mut (impl Future + Unpin)) {
+    assert!(futures::poll!(writes).is_pending());
+    group.deaf = Some(leader);
+    loop {
+        let mut receipts = Vec::new();
+        let _ = futures::poll!(poll_fn(|cx| group.poll_while(cx, |_, message| {
+            if let RaftMessage::Part(part) = message {
+                receipts.push(RaftMessage::Receipt(Receipt::new(part.header, part.number)));
+            }
+            true
+        })));
+        if receipts.is_empty() {
+            break;
+        }
+        for receipt in receipts {
+            deliver(group, leader, follower, &receipt);
+        }
+    }
+    group.deaf = None;
 }
 
 /// Delivers a message, and returns how many entries it has added to the receiver's log.
@@ -99,15 +122,14 @@ async fn a_leader_appends_a_copy_only_if_its_sender_may_have_applied_the_first_e
 #[tokio::test(start_paused = true)]
 async fn lost_writes_are_repeated_after_one_pause_whatever_their_number_and_size() {
     for (count, len, was_slow) in [(1, 10, true), (500, 200, false), (8, 200_000, false)] {
-        let (mut group, [leader, ..], [_, bank, _]) = three::<Bank>(LogLimits::default()).await;
+        let (mut group, [leader, follower, _], [_, bank, _]) =
+            three::<Bank>(LogLimits::default()).await;
         group.slow = was_slow.then(|| SlowLink::new(leader, 250));
         group.until(bank.write(pad(300_000))).await.unwrap();
         group.slow = None;
         let writes = try_join_all((0..count).map(|_| bank.write(pad(len))));
         let (mut writes, began) = (pin!(tokio::task::unconstrained(writes)), Instant::now());
-        group.deaf = Some(leader);
-        forwarded(&mut group, &mut writes).await;
-        group.deaf = None;
+        lose(&mut group, [leader, follower], &mut writes).await;
         group.until(writes).await.unwrap();
         // The pause is 250 ms, and a follower looks for lost writes every 125 ms, at a heartbeat.
         let took = began.elapsed();
@@ -117,7 +139,8 @@ async fn lost_writes_are_repeated_after_one_pause_whatever_their_number_and_size
 
 #[tokio::test(start_paused = true)]
 async fn a_link_that_was_slow_long_ago_does_not_delay_the_repeat_of_a_large_write() {
-    let (mut group, [leader, ..], [_, bank, _]) = three::<Bank>(LogLimits::default()).await;
+    let (mut group, [leader, follower, _], [_, bank, _]) =
+        three::<Bank>(LogLimits::default()).await;
     group.slow = Some(SlowLink::new(leader, 250));
     group.until(bank.write(pad(300_000))).await.unwrap();
     group.slow = None;
@@ -126,10 +149,8 @@ async fn a_link_that_was_slow_long_ago_does_not_delay_the_repeat_of_a_large_writ
     group.until(bank.write(deposit(1))).await.unwrap();
     make_leader(&mut group, leader).await;
     let mut write = pin!(bank.write(pad(300_000)));
-    group.deaf = Some(leader);
     let began = Instant::now();
-    forwarded(&mut group, &mut write).await;
-    group.deaf = None;
+    lose(&mut group, [leader, follower], &mut write).await;
     group.until(write).await.unwrap();
     assert!(began.elapsed() < ms(420), "{:?}", began.elapsed());
 }

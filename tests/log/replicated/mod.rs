@@ -3,6 +3,7 @@
 mod abandoned;
 mod any_value;
 mod backups;
+mod bulk;
 mod bursts;
 mod callbacks;
 mod clients;

@@ -11,14 +11,14 @@ use streamraft::ReplicaConfig;
 use streamraft::replicated::{Replicated, StateMachine};
 use support::folder::Folder;
 use support::until_async;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
 use super::nodes::{PATIENCE, PEERS_SECRET};
 
-/// More than a TLS record, because a heartbeat can share its record with the beginning of an entry.
-const MAX_BYTES: u64 = 40_000;
+/// Less than the shortest part of an entry, because parts would otherwise carry the entry over several connections.
+const MAX_BYTES: usize = 6_000;
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Sink;
@@ -31,16 +31,19 @@ impl StateMachine for Sink {
 }
 
 async fn copy_some(
-    from: impl AsyncRead + Unpin,
+    mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    tokio::io::copy(&mut from.take(MAX_BYTES), &mut to).await?;
+    let mut burst = vec![0; MAX_BYTES];
+    while let len @ 1..MAX_BYTES = from.read(&mut burst).await? {
+        to.write_all(&burst[..len]).await?;
+    }
     // A heartbeat in front of the large entry still gets its response.
     tokio::time::sleep(Duration::from_secs(1)).await;
     Ok(())
 }
 
-/// Starts a proxy that closes each connection after `MAX_BYTES`, and returns its address.
+/// Starts a proxy that closes each connection at the first burst of `MAX_BYTES`, and returns its address.
 async fn narrow_path(to: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -110,10 +113,7 @@ async fn the_gauge_shows_a_follower_that_keeps_reconnecting() {
     };
     handles[2].caught_up().await.unwrap();
     until_async(PATIENCE, async || nodes_that_show(0) == 3).await;
-    handles[0]
-        .write("x".repeat(2 * MAX_BYTES as usize))
-        .await
-        .unwrap();
+    handles[0].write("x".repeat(80_000)).await.unwrap();
     until_async(PATIENCE, async || [0, 1].map(nodes_that_show) == [2, 1]).await;
     let threads: Vec<_> = running.into_iter().map(|(_, thread)| thread).collect();
     for thread in threads {

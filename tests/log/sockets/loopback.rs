@@ -51,8 +51,7 @@ pub(crate) type Carried = Mesh<u64, RaftMessage<u64>>;
 
 pub(crate) fn builder(id: u64) -> MeshBuilder<u64, RaftMessage<u64>> {
     let mesh = Mesh::builder(CLUSTER, id).carrying::<RaftMessage<u64>>();
-    mesh.max_frame_len(LogLimits::default().frame_len())
-        .listen(SocketAddr::from(([127, 0, 0, 1], 0)))
+    mesh.listen(SocketAddr::from(([127, 0, 0, 1], 0)))
 }
 
 fn mesh(id: u64, peers: &BTreeMap<u64, SocketAddr>) -> Carried {

@@ -158,7 +158,8 @@ impl Stream {
         match self {
             Self::Raw(bytes) => bytes,
             Self::Framed(payloads) => {
-                let payload = |(tag, rest): &(u8, Vec<u8>)| framed(&[&[tag % 6], &**rest].concat());
+                let payload =
+                    |(tag, rest): &(u8, Vec<u8>)| framed(&[&[tag % 10], &**rest].concat());
                 payloads.iter().flat_map(payload).collect()
             }
             Self::Said(said, damage) => {

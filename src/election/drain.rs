@@ -120,13 +120,6 @@ impl<I: Id> Election<I> {
         self.on_drained(now);
     }
 
-    /// Gives the owner of this draining leader its whole drain timeout again.
-    #[cold]
-    pub(crate) fn restart_drain(&mut self, now: Instant) {
-        let due = self.timestamp(now) + self.settings.drain_timeout;
-        self.timers.set(Timer::Handover, due);
-    }
-
     /// Resigns without waiting for the owner to finish, because this node cannot lead any more.
     #[cfg(feature = "raft")]
     pub(crate) fn resign_at_once(&mut self, now: Instant) {

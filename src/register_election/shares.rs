@@ -394,14 +394,6 @@ impl<I: Id> ShareState<I> {
         }
     }
 
-    /// Gives the work on this share until then, if it is still draining.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(super) fn extend_drain(&mut self, number: u32, until: Timestamp) {
-        if let Some(owned) = self.owned.get_mut(&number) {
-            owned.deadline = owned.deadline.and(Some(until));
-        }
-    }
-
     fn ack(&mut self, now: Timestamp, is_able: bool) -> AssignmentAck {
         let at = self.acks.issue(now.since(self.start));
         AssignmentAck {

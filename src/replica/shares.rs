@@ -213,11 +213,6 @@ impl ShareViews {
             is_draining,
         });
         let (done, spent) = self.update(owned, is_running);
-        for &number in &self.draining {
-            if (self.ports.get(number as usize)).is_some_and(|(it, _)| it.take_drain_restart()) {
-                election.restart_share_drain(now(), number);
-            }
-        }
         let unfit = self.find_unfit();
         if self.unfit != unfit {
             self.unfit.clone_from(&unfit);

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::activation::{BoxError, Keeper};
 use crate::config::DRAIN_TIMEOUT;
 use crate::leadership::Term;
-use crate::leadership::work::job_log::log;
 
 /// How often a used state is saved, unless the program has set an interval.
 pub(super) const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
@@ -62,15 +61,11 @@ impl<S> Keeper<S> {
     /// Resolves once a handover should cancel the periodic save that begins now, in favour of the last one: when the drain timeout
     /// would cancel it anyway, or earlier if it has taken far longer than the `previous` one and than any save should.
     pub(super) async fn await_hang_in_handover(&self, term: &Term, previous: Duration) -> BoxError {
-        let (began, log, token) = (Instant::now(), &self.log, term.token());
+        let (began, log) = (Instant::now(), &self.log);
         term.watch_ending().await;
         let left = (2 * previous.max(self.save_time())).saturating_sub(began.elapsed());
         let left = left.min(log.drain_timeout().unwrap_or(DRAIN_TIMEOUT));
-        // The node must not end the drain just before the cancellation.
-        sleep(left / 2).await;
-        self.view.shared.restart_drain(token);
-        log!(info, log, %token, "the handover is waiting for a periodic save, and then restarts its drain timeout");
-        sleep(left / 2).await;
+        sleep(left).await;
         let time = began.elapsed();
         format!("the handover has cancelled a save after {time:.1?}, so changes are lost if `save` has already marked them as saved, or if its write arrives after the next one").into()
     }

@@ -151,7 +151,7 @@ impl Control {
     async fn drain(&self, limit: Duration) -> bool {
         let view = self.view();
         view.shared.drain.set_timeout(limit);
-        let mut began = now();
+        let began = now();
         loop {
             // At each step, because failed work may just have got a new token.
             let mut state = view.state();
@@ -159,9 +159,6 @@ impl Control {
             state.set_draining(true);
             if is_news {
                 self.show(&state);
-            }
-            if self.port.take_drain_restart() {
-                began = now();
             }
             let is_done = self.port.poll(&state, true).end_drain;
             let left = limit.saturating_sub(now() - began);

@@ -1,7 +1,7 @@
 //! [`Drain`]: which work was told to finish, and how much time it has for that.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::leadership::lease::Token;
@@ -18,8 +18,6 @@ pub(crate) struct Drain {
     /// The last term whose work was told to finish, and when, in nanoseconds since `origin`.
     term: AtomicU64,
     began_at: AtomicU64,
-    /// `began_at` has moved, and the node does not know that yet.
-    has_restarted: AtomicBool,
     /// The last term whose token must not cover another run.
     spent: AtomicU64,
     /// The last term whose scheduled runs were told to finish.
@@ -33,7 +31,6 @@ impl Drain {
             timeout: NO_TIMEOUT.into(),
             term: 0.into(),
             began_at: 0.into(),
-            has_restarted: false.into(),
             spent: 0.into(),
             schedules_ended: 0.into(),
         }
@@ -55,20 +52,6 @@ impl Drain {
             (self.began_at).store(nanos_since(self.origin, now()), Ordering::Relaxed);
             self.term.store(term, Ordering::Release);
         }
-    }
-
-    /// Returns whether a drain has begun under this token, and if so, lets its timeout count from now.
-    pub(super) fn restart(&self, token: Token) -> bool {
-        let has_begun = self.term.load(Ordering::Acquire) == token.0;
-        if has_begun {
-            (self.began_at).store(nanos_since(self.origin, now()), Ordering::Relaxed);
-            self.has_restarted.store(true, Ordering::Relaxed);
-        }
-        has_begun
-    }
-
-    pub(crate) fn take_restart(&self) -> bool {
-        self.has_restarted.swap(false, Ordering::Relaxed)
     }
 
     /// Another run needs another token than this one.

@@ -6,12 +6,15 @@ pub(crate) mod expiry;
 mod overdue;
 mod periodic;
 pub(crate) mod route;
-mod saver;
+pub(crate) mod saver;
 mod slot;
 pub(crate) mod stateful;
 
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use tokio::sync::watch;
 
 use crate::leadership::reports::{Extension, Jobs};
 use directory::Directory;
@@ -24,6 +27,10 @@ pub(crate) struct Serving {
     pub(crate) notices: Notices,
     /// Has one clone for each state whose requests wait for an overdue save.
     pub(crate) held_states: Arc<()>,
+    /// Has a receiver for each write-behind state that is in memory.
+    pub(crate) open_states: watch::Sender<()>,
+    /// A state was dropped with unsaved changes. `Replica::run` resets this when a stop begins.
+    pub(crate) has_lost_changes: AtomicBool,
 }
 
 impl Extension for Serving {

@@ -1,7 +1,7 @@
-//! Counts each customer's visits in the memory of the replica that owns that customer. Any replica accepts a request.
+//! Counts each customer's visits, and caches the count on the replica that owns that customer. Any replica accepts a request.
 //! Start it in three terminals: `ORDERS_REGISTER=file:/tmp/orders cargo run --example routing`.
 //!
-//! The counts are saved every 10 s and at handovers. They survive Ctrl-C and rolling updates, but a crash loses the visits since the last save.
+//! A `POST` stores its visit before it answers, so not even a crash loses one. A `GET` reads the count from memory.
 //!
 //! | environment variable | meaning | default |
 //! |---|---|---|
@@ -22,8 +22,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use axum::extract::{Extension, Path};
+use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
-use axum::routing::post;
+use axum::routing::get;
 use streamraft::{Replica, ReplicaConfig, Shares, StateGuard, StatefulShares};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -48,44 +49,53 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let storage = Storage::open(visits_directory())
         .await
         .map_err(|error| format!("{error}: set VISITS_DIR to a writable directory"))?;
-    let (visits, job) = keep_visits(&replica.shares(100)?, storage);
+    let (visits, job) = cache_visits(&replica.shares(100)?, storage.clone());
 
     let layer = from_fn_with_state(Routing::new(visits, "name"), to_owner);
-    let app = axum::Router::new().route("/customers/{name}", post(visit).route_layer(layer));
+    let customer = get(count).post(visit).route_layer(layer);
+    let app = (axum::Router::new().route("/customers/{name}", customer)).layer(Extension(storage));
     let web = axum::serve(web, app).with_graceful_shutdown(replica.handle().ended());
     let web = tokio::spawn(web.into_future());
     replica.run(job, Replica::stop_signal()).await?;
     Ok(timeout(SHUTDOWN_TIMEOUT, web).await???)
 }
 
-/// Runs only on the customer's owner, which has loaded the counts.
-async fn visit(
+/// Like all handlers behind the middleware, this runs only on the customer's owner, which has loaded the counts.
+async fn count(
     Path(customer): Path<String>,
     Extension(guard): Extension<StateGuard<Visits>>,
 ) -> String {
-    let mut counts = guard.state().lock().expect("no holder panics");
-    let count = counts.entry(customer).or_default();
-    *count += 1;
-    format!("visit {count} with token {}\n", guard.token())
+    let counts = guard.state().lock().expect("no holder panics");
+    format!("{}\n", counts.get(&customer).unwrap_or(&0))
 }
 
-/// Returns the counts, and the job that loads them when a share arrives and saves them periodically and before it moves.
-fn keep_visits(
+async fn visit(
+    Path(customer): Path<String>,
+    Extension(guard): Extension<StateGuard<Visits>>,
+    Extension(storage): Extension<Storage>,
+) -> Result<String, (StatusCode, String)> {
+    // If this write fails or the client disconnects, the visit may still be stored, so the counts are loaded again.
+    let write = async { Ok(storage.add(customer.clone(), guard.token()).await?) };
+    let count = guard.write_through(write).await;
+    let count = count.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?;
+    // Concurrent visits can return out of order.
+    let mut counts = guard.state().lock().expect("no holder panics");
+    let cached = counts.entry(customer).or_default();
+    *cached = count.max(*cached);
+    Ok(format!("visit {count} with token {}\n", guard.token()))
+}
+
+/// Returns the counts, and the job that loads them when a share arrives.
+fn cache_visits(
     shares: &Shares,
     storage: Storage,
 ) -> (StatefulShares<Visits>, impl Future<Output = ()> + use<>) {
-    let (keys, reader, writer) = (shares.clone(), storage.clone(), storage);
-    shares.with_state(
-        async move |share, token| {
-            let keys = keys.clone();
-            let is_in_share = move |customer: &str| keys.share_of(customer) == share;
-            Ok(Mutex::new(reader.load(is_in_share, token).await?))
-        },
-        async move |_share, token, visits: &Visits| {
-            let counts = visits.lock().expect("no holder panics").clone();
-            Ok(writer.save(counts, token).await?)
-        },
-    )
+    let keys = shares.clone();
+    shares.with_cache(async move |share, token| {
+        let keys = keys.clone();
+        let is_in_share = move |customer: &str| keys.share_of(customer) == share;
+        Ok(Mutex::new(storage.load(is_in_share, token).await?))
+    })
 }
 
 /// The default is next to a `file:` register, because all replicas of this cluster can reach that place, and no other cluster uses it.

@@ -4,7 +4,7 @@
 //! appear only inside the file, and never in a path.
 //!
 //! Unlike a database, each transaction locks and rewrites the whole table. That is too slow for many customers, and a replica that
-//! freezes during a transaction blocks all handovers until it resumes or is killed.
+//! freezes during a transaction blocks all other replicas until it resumes or is killed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, TryLockError};
@@ -25,11 +25,11 @@ type Table = BTreeMap<String, Row>;
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Row {
     count: u64,
-    /// The highest token that has loaded or saved this row.
+    /// The highest token that has loaded or changed this row.
     token: Token,
 }
 
-/// The saved counts. Clones take turns, so that a hundred shares that move at once occupy only one thread.
+/// The stored counts. Clones take turns, so that a hundred shares that move at once occupy only one thread.
 #[derive(Clone)]
 pub(crate) struct Storage {
     directory: Arc<Mutex<PathBuf>>,
@@ -44,10 +44,10 @@ impl Storage {
         Ok(Self { directory })
     }
 
-    /// Returns the counts of the selected customers, and raises their token, so that a late save by a former owner is rejected.
+    /// Returns the counts of the selected customers, and raises their token, so that a late write by a former owner is rejected.
     ///
-    /// A customer without a row has no token to raise, so a former owner can still insert that row. This overwrites nothing, and the
-    /// current owner's save takes precedence.
+    /// A customer without a row has no token to raise, so a former owner can still insert that row. This loses no visit, but the
+    /// current owner's cache lacks it until that customer's next one.
     pub(crate) async fn load(
         &self,
         is_selected: impl Fn(&str) -> bool + Send + 'static,
@@ -64,15 +64,13 @@ impl Storage {
         .await
     }
 
-    /// Stores all the counts, or none of them if one of the customers has a higher token.
-    pub(crate) async fn save(&self, counts: HashMap<String, u64>, token: Token) -> io::Result<()> {
+    /// Adds a visit unless the customer has a higher token, and returns the new count.
+    pub(crate) async fn add(&self, customer: String, token: Token) -> io::Result<u64> {
         self.transaction(move |table| {
-            for (customer, count) in counts {
-                let row = table.entry(customer).or_insert(Row { count, token });
-                row.raise_token(token)?;
-                row.count = count;
-            }
-            Ok(())
+            let row = table.entry(customer).or_insert(Row { count: 0, token });
+            row.raise_token(token)?;
+            row.count += 1;
+            Ok(row.count)
         })
         .await
     }

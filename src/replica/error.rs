@@ -7,7 +7,7 @@ use crate::store::FileStoreError;
 use crate::transport::{MeshBuildError, MeshError};
 use crate::types::error::debug_as_display;
 
-/// An error that prevents a replica from starting or continuing.
+/// An error that prevents a replica from starting, continuing or stopping cleanly.
 #[non_exhaustive]
 pub enum ReplicaError {
     /// A setting is missing or invalid.
@@ -27,6 +27,8 @@ pub enum ReplicaError {
     Log(Box<dyn error::Error + Send + Sync>),
     /// The peers have shut this replica out, because another live process has its id.
     Duplicate(MeshError),
+    /// The replica has stopped without saving a [write-behind state](crate::guide::state#write-behind) that was used since its last save.
+    Unsaved,
 }
 
 impl fmt::Display for ReplicaError {
@@ -38,6 +40,9 @@ impl fmt::Display for ReplicaError {
             Self::Transport(error) => error.fmt(f),
             Self::Duplicate(error) => error.fmt(f),
             Self::Log(error) => error.fmt(f),
+            Self::Unsaved => f.write_str(
+                "the replica has stopped without saving its state, so the changes since the last save are lost: its log names the cause",
+            ),
         }
     }
 }

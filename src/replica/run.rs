@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::signals::{Listener, another_signal, are_caught};
 use super::{Replica, ReplicaError};
@@ -61,7 +61,7 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the vote cannot be saved. Exit the process and let the platform restart it. After [`ReplicaError::Duplicate`], an
-    /// operator must move the data aside first.
+    /// operator must move the data aside first. [`ReplicaError::Unsaved`] means that the stop has dropped changes of a write-behind state.
     ///
     /// # Panics
     /// Resumes the panic if `job` panics. The replica gives up leadership first, so that its successor does not have to
@@ -89,6 +89,9 @@ impl Replica {
         let driven = poll_fn(|cx| {
             while poll_stop_request(&mut stop, shutdown.as_mut(), cx).is_ready() {
                 let _span = span.enter();
+                if stop.is_none() {
+                    (jobs.serving().has_lost_changes).store(false, Ordering::Relaxed);
+                }
                 stop = Some(begin_stop(&mut self, stop.is_some(), cx));
             }
             // The job is polled first, so that it sees each state before the node moves on. It never resolves.
@@ -129,7 +132,16 @@ impl Replica {
             .await;
             span.in_scope(|| tracing::info!("this replica has stopped"));
         }
-        panic.map_or(driven, |panic| resume_unwind(panic))
+        job.set(None);
+        if let Some(panic) = panic {
+            resume_unwind(panic);
+        }
+        driven?;
+        // A state whose job runs in another task is dropped a moment after its lease has ended.
+        let serving = jobs.serving();
+        let closed = timeout(Duration::from_secs(1), serving.open_states.closed()).await;
+        let has_lost = closed.is_err() || serving.has_lost_changes.load(Ordering::Relaxed);
+        (!has_lost).then_some(()).ok_or(ReplicaError::Unsaved)
     }
 }
 

@@ -1,6 +1,5 @@
 //! [`StatefulShares`]: one [`Stateful`] for each share.
 
-use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -9,12 +8,13 @@ use std::time::Duration;
 use super::Shares;
 use super::shares::join_all;
 use crate::leadership::{Term, Token};
+use crate::serving::activation::{BoxError, activate};
 use crate::serving::stateful::{StateGuard, StateRoute, Stateful};
-use crate::serving::{activation::activate, route::RouteError};
+use crate::serving::{route::RouteError, saver::SaveCall};
 
 /// State that is divided into shares. Each part lives in the memory of its share's owner, and moves with the share.
 ///
-/// Created by [`Shares::with_state`]. See [the guide](crate::guide::state). Clones refer to the same state.
+/// Created by [`Shares::with_cache`] or [`Shares::with_write_behind`]. See [the guide](crate::guide::state). Clones refer to the same state.
 #[must_use = "the state is reachable only through this value"]
 pub struct StatefulShares<S> {
     shares: Shares,
@@ -22,21 +22,48 @@ pub struct StatefulShares<S> {
 }
 
 impl Shares {
-    /// Keeps state for each share in the memory of its owner, and carries it through planned handovers. Returns the state's router,
-    /// and the job that loads and saves the state. Pass that job to [`Replica::run`](crate::Replica::run), or spawn it.
-    ///
-    /// `load` runs when a share arrives, and requests wait until it has succeeded. `save` runs when the share is about to move, after
-    /// its last request and before the next owner loads, every 10 s while the share is in use, and when the share's lease is about to run out. Both receive the number of the
-    /// share and its token. **`save` must be atomic**, because a handover or the end of the lease can cancel it at any `.await`, and the next owner loads what it has left.
-    /// [The guide](crate::guide::state) has an example, and describes what happens if either fails.
-    pub fn with_state<S, L, V>(
+    /// Keeps a [cache](crate::guide::state) for each share in the memory of its owner, like
+    /// [`Leadership::with_cache`](crate::Leadership::with_cache). `load` also receives the number of the share.
+    pub fn with_cache<S, L>(
         &self,
+        load: L,
+    ) -> (StatefulShares<S>, impl Future<Output = ()> + use<S, L>)
+    where
+        L: AsyncFn(u32, Token) -> Result<S, BoxError>,
+    {
+        self.activate(None, load, async |_, _, _: &S| Ok(()))
+    }
+
+    /// Like [`Leadership::with_write_behind`](crate::Leadership::with_write_behind), so **a crash loses the changes of about one `interval`**.
+    /// Each function also receives the number of the share.
+    pub fn with_write_behind<S, T, L, C, V>(
+        &self,
+        interval: Duration,
+        load: L,
+        copy: C,
+        store: V,
+    ) -> (
+        StatefulShares<S>,
+        impl Future<Output = ()> + use<S, T, L, C, V>,
+    )
+    where
+        L: AsyncFn(u32, Token) -> Result<S, BoxError>,
+        C: Fn(u32, &S, SaveCall) -> T,
+        V: AsyncFn(u32, T, SaveCall) -> Result<(), BoxError>,
+    {
+        let save = async move |share, call, it: &S| store(share, copy(share, it, call), call).await;
+        self.activate(Some(interval), load, save)
+    }
+
+    fn activate<S, L, V>(
+        &self,
+        interval: Option<Duration>,
         load: L,
         save: V,
     ) -> (StatefulShares<S>, impl Future<Output = ()> + use<S, L, V>)
     where
-        L: AsyncFn(u32, Token) -> Result<S, Box<dyn Error + Send + Sync>>,
-        V: AsyncFn(u32, Token, &S) -> Result<(), Box<dyn Error + Send + Sync>>,
+        L: AsyncFn(u32, Token) -> Result<S, BoxError>,
+        V: AsyncFn(u32, SaveCall, &S) -> Result<(), BoxError>,
     {
         let (load, save, siblings) = (Arc::new(load), Arc::new(save), Arc::default());
         let (states, jobs): (Vec<_>, _) = self
@@ -46,8 +73,9 @@ impl Shares {
                 activate(
                     view,
                     Arc::clone(&siblings),
+                    interval,
                     async move |token| load(number, token).await,
-                    async move |token, state: &S| save(number, token, state).await,
+                    async move |call, state: &S| save(number, call, state).await,
                 )
             })
             .unzip();
@@ -77,7 +105,7 @@ impl<S> StatefulShares<S> {
         }
     }
 
-    /// Gives a share's job the state of its own share, even during a planned handover, which then saves the job's last change. See
+    /// Gives a share's job the state of its own share, even during a planned handover, which keeps the job's last change. See
     /// [`Stateful::access`].
     ///
     /// # Errors
@@ -86,13 +114,6 @@ impl<S> StatefulShares<S> {
         let state = term.share().and_then(|number| self.get(number));
         let state = state.ok_or_else(|| RouteError::foreign_term(term))?;
         state.access(term).await
-    }
-
-    /// Sets the interval at which each share's state is saved. See [`Stateful::save_every`].
-    pub fn save_every(&self, interval: Duration) {
-        for state in self.states.iter() {
-            state.save_every(interval);
-        }
     }
 
     /// Returns the state of one share, or `None` if `number` is out of range.

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep;
 
 use crate::leadership::reports::{Cause, Shared};
 use crate::leadership::{Leadership, Token};
@@ -172,20 +172,9 @@ impl<'a> Expiry<'a> {
 
     /// Waits until a save must not be put off any longer, because a third of the time before the end of the lease has passed.
     pub(super) async fn urgent(&self) {
-        self.resume_urgent(&mut None).await;
-    }
-
-    /// Like [`urgent`](Self::urgent), but a call that is cancelled leaves its `deadline` to the next one.
-    pub(super) async fn resume_urgent(&self, deadline: &mut Option<Instant>) {
         loop {
-            let at = if let Some(at) = *deadline {
-                at
-            } else {
-                let left = self.near().await;
-                *deadline.insert(now() + self.step().max(left / 3))
-            };
-            sleep_until(at.into()).await;
-            *deadline = None;
+            let left = self.near().await;
+            sleep(self.step().max(left / 3)).await;
             if self.time_left().is_some() {
                 return;
             }

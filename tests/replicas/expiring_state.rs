@@ -31,10 +31,12 @@ async fn expire(service: &mut Service, first_save: FirstSave) -> (usize, usize) 
     let (database, pool) = (Rc::clone(&saved), Semaphore::new(5));
     service.start_with(|mut replica, stop| {
         let shares = replica.shares(SHARES.try_into().unwrap()).unwrap();
-        let (states, job) = shares.with_state(
+        let (states, job) = shares.with_write_behind(
+            Duration::MAX,
             async |_, _| Ok(Cell::new(FirstSave::Succeeds)),
-            async move |share, _, next_save| {
-                match next_save.replace(FirstSave::Succeeds) {
+            |_, next_save, _| next_save.replace(FirstSave::Succeeds),
+            async move |share, save, _| {
+                match save {
                     FirstSave::Fails => return Err("refused".into()),
                     FirstSave::Hangs => pending().await,
                     FirstSave::Succeeds | FirstSave::WaitsForGuard => {}
@@ -45,7 +47,6 @@ async fn expire(service: &mut Service, first_save: FirstSave) -> (usize, usize) 
                 Ok(())
             },
         );
-        states.save_every(Duration::MAX);
         handle = Some(states);
         replica.run(job, stop)
     });
@@ -67,7 +68,7 @@ async fn expire(service: &mut Service, first_save: FirstSave) -> (usize, usize) 
 }
 
 #[test]
-fn used_states_are_saved_first_and_one_line_counts_the_others() {
+fn used_states_are_saved_first_and_one_line_reports_the_others() {
     for (first_save, saves, losses) in [
         (FirstSave::Succeeds, USED, 0),
         (FirstSave::Fails, USED, 0),
@@ -79,7 +80,7 @@ fn used_states_are_saved_first_and_one_line_counts_the_others() {
             assert_eq!(used, saves, "{first_save:?}");
             assert!(unused >= 50, "{first_save:?}: {unused}");
             service.assert_logged("the state was dropped", losses + 1);
-            service.assert_logged(&format!("states={}", SHARES - USED - unused), 1);
+            service.assert_logged("no request or job had used it", 1);
         });
     }
 }
@@ -88,10 +89,8 @@ fn used_states_are_saved_first_and_one_line_counts_the_others() {
 #[derive(Clone, Copy)]
 enum Interruption {
     Stop,
-    /// The states are saved, and the lease is renewed. Later it runs out again.
-    PeriodicSave,
-    /// The lease is renewed, and the program sets an interval. The lease runs out again before the first periodic save.
-    NewInterval,
+    /// The lease is renewed, and later runs out again.
+    Renewal,
 }
 
 /// Lets the lease of two shares run out while a request holds the first one. Returns when each share began its last save, which hangs.
@@ -102,9 +101,11 @@ fn last_saves(interruption: Option<(Duration, Interruption)>) -> [Duration; 2] {
         let (start, hangs, mut handle) = (Instant::now(), Rc::new(Cell::new(true)), None);
         service.start_with(|mut replica, stop| {
             let (saves, hangs) = (Rc::clone(&saves), Rc::clone(&hangs));
-            let (states, job) = replica.shares(2).unwrap().with_state(
+            let (states, job) = replica.shares(2).unwrap().with_write_behind(
+                Duration::MAX,
                 async |_, _| Ok(()),
-                async move |share, _, ()| {
+                |_, (), _| (),
+                async move |share, (), _| {
                     saves.borrow_mut()[share as usize] = start.elapsed();
                     if hangs.get() { pending().await } else { Ok(()) }
                 },
@@ -118,20 +119,11 @@ fn last_saves(interruption: Option<(Duration, Interruption)>) -> [Duration; 2] {
         sleep_until(start + interruption.map_or(secs(0), |it| it.0)).await;
         match interruption.map(|it| it.1) {
             Some(Interruption::Stop) => service.stop(0),
-            Some(Interruption::PeriodicSave) => {
+            Some(Interruption::Renewal) => {
                 hangs.set(false);
-                states.save_every(Duration::from_millis(220));
                 service.set_fault(Fault::None);
-                sleep(secs(1)).await;
-                states.save_every(secs(60));
+                sleep(secs(2)).await;
                 hangs.set(true);
-                service.set_fault(Fault::Fails);
-            }
-            Some(Interruption::NewInterval) => {
-                service.set_fault(Fault::None);
-                sleep(Duration::from_millis(220)).await;
-                states.save_every(secs(60));
-                sleep(secs(1)).await;
                 service.set_fault(Fault::Fails);
             }
             None => {}
@@ -150,8 +142,44 @@ fn neither_a_stop_nor_an_earlier_expiry_moves_the_saves_of_a_lease_that_is_runni
         last_saves(Some((waiting, Interruption::Stop))),
         [used, unused]
     );
-    for interruption in [Interruption::PeriodicSave, Interruption::NewInterval] {
-        let later = last_saves(Some((waiting, interruption)));
-        assert_eq!(later[1] - later[0], unused - used);
-    }
+    let later = last_saves(Some((waiting, Interruption::Renewal)));
+    assert_eq!(later[1] - later[0], unused - used);
+}
+
+/// The register is down from the start, so the lease ends after 30 s at the latest. The periodic save after 10 s hangs.
+#[test]
+fn a_lease_that_runs_low_cancels_a_periodic_save_and_holds_no_request_for_a_cache() {
+    Service::run(async |service| {
+        let (stored, mut handles) = (Rc::new(Cell::new(0)), None);
+        service.start_with(|replica, stop| {
+            let stored = Rc::clone(&stored);
+            let (counter, job) = replica.leadership().with_write_behind(
+                secs(10),
+                async |_| Ok(Cell::new(0)),
+                |counter, _| counter.get(),
+                async move |value, call| {
+                    if call.number() == 1 {
+                        pending::<()>().await;
+                    }
+                    stored.set(value);
+                    Ok(())
+                },
+            );
+            let (cache, cache_job) = replica.leadership().with_cache(async |_| Ok(()));
+            handles = Some((counter, cache));
+            replica.run(async { tokio::join!(job, cache_job) }, stop)
+        });
+        let ((counter, cache), mut served) = (handles.unwrap(), 0);
+        drop(counter.route(secs(15)).await.unwrap());
+        service.set_fault(Fault::Fails);
+        while counter.leadership().is_leader() {
+            assert!(cache.route(Duration::ZERO).await.is_ok());
+            if let Ok(StateRoute::Here(guard)) = counter.route(Duration::ZERO).await {
+                served += 1;
+                guard.state().set(served);
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+        assert!(served > 100 && stored.get() == served, "{served}");
+    });
 }

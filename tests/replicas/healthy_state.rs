@@ -19,14 +19,15 @@ fn start(service: &Service, saves: &Rc<Cell<u32>>) -> impl AsyncFn() -> bool + u
     service.start_with(|mut replica, stop| {
         let share_job = replica.shares(2).unwrap();
         let share_job = share_job.each(async |_, mut term| term.ending().await);
-        let (state, job) = replica.leadership().with_state(
+        let (state, job) = replica.leadership().with_write_behind(
+            Duration::MAX,
             async |_| Ok(()),
-            async move |_, ()| {
+            |(), _| (),
+            async move |(), _| {
                 saves.set(saves.get() + 1);
                 Ok(())
             },
         );
-        state.save_every(Duration::MAX);
         handle = Some(state);
         replica.run(async { tokio::join!(job, share_job) }, stop)
     });

@@ -1,12 +1,13 @@
-//! A clean stop loses no change, although a periodic save is slow or hangs. A metric shows the states whose saves are overdue.
+//! A clean stop loses no change, although a periodic save is slow or hangs, and one that does is an error. A metric shows the states whose saves are overdue.
 
 use std::cell::Cell;
 use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use metrics_exporter_prometheus::PrometheusBuilder;
-use streamraft::{StateRoute, Stateful};
+use streamraft::{ReplicaError, StateRoute, Stateful};
 use tokio::time::sleep;
 
 use crate::service::{Service, secs};
@@ -22,7 +23,11 @@ struct Database {
 }
 
 /// A counter, and the part of it that is saved.
-type Counter = (Cell<u32>, Cell<u32>);
+type Counter = (Cell<u32>, Rc<Cell<u32>>);
+
+fn copy((count, saved): &Counter) -> (u32, Rc<Cell<u32>>) {
+    (count.get(), Rc::clone(saved))
+}
 
 impl Database {
     fn new(save_time: Duration) -> Rc<Self> {
@@ -32,8 +37,7 @@ impl Database {
         })
     }
 
-    async fn save(&self, (count, saved): &Counter) {
-        let count = count.get();
+    async fn save(&self, (count, saved): (u32, Rc<Cell<u32>>)) {
         self.saves.update(|it| it + 1);
         if self.hangs.get() {
             pending::<()>().await;
@@ -47,16 +51,20 @@ impl Database {
 fn start(service: &Service, database: &Rc<Database>) -> Vec<Stateful<Counter>> {
     let (first, second, mut states) = (Rc::clone(database), Rc::clone(database), Vec::new());
     service.start_with(|mut replica, stop| {
-        let (shares, share_job) = replica.shares(2).unwrap().with_state(
+        let (shares, share_job) = replica.shares(2).unwrap().with_write_behind(
+            secs(10),
             async |_, _| Ok(Counter::default()),
-            async move |_, _, it| {
+            |_, it, _| copy(it),
+            async move |_, it, _| {
                 first.save(it).await;
                 Ok(())
             },
         );
-        let (leader, job) = replica.leadership().with_state(
+        let (leader, job) = replica.leadership().with_write_behind(
+            secs(10),
             async |_| Ok(Counter::default()),
-            async move |_, it| {
+            |it, _| copy(it),
+            async move |it, _| {
                 second.save(it).await;
                 Ok(())
             },
@@ -81,17 +89,17 @@ async fn add(states: &[Stateful<Counter>]) -> u32 {
 
 #[test]
 fn a_stop_at_the_beginning_of_a_slow_periodic_save_loses_nothing() {
-    stop_during_periodic_save(false, secs(0), secs(32));
+    stop_during_periodic_save(false, secs(0), secs(18));
 }
 
 #[test]
 fn a_stop_at_the_beginning_of_a_hung_periodic_save_loses_nothing() {
-    stop_during_periodic_save(true, secs(0), secs(38));
+    stop_during_periodic_save(true, secs(0), secs(18));
 }
 
 #[test]
 fn a_stop_does_not_wait_for_a_periodic_save_that_has_hung_for_long() {
-    stop_during_periodic_save(true, secs(60), secs(18));
+    stop_during_periodic_save(true, secs(15), secs(18));
 }
 
 /// The stop begins `delay` after the periodic save, and has `time` to save all changes. Each save that does not hang takes 15 s.
@@ -138,21 +146,47 @@ fn stop_during_periodic_save(hangs: bool, delay: Duration, time: Duration) {
 }
 
 #[test]
-fn a_stop_lets_a_periodic_save_finish_if_the_last_one_would_take_too_long() {
-    Service::run(async |service| {
-        let database = Database::new(secs(25));
-        let leader = &start(service, &database)[2..];
-        for at in [5_000, 40_000] {
-            service.at(at).await;
-            assert_eq!(add(leader).await, 1);
-        }
-        // The second save has run for 20 s.
-        service.at(66_000).await;
-        assert_eq!((database.saves.get(), database.sum.get()), (2, 1));
-        service.stop(0);
-        sleep(secs(40)).await;
-        assert_eq!(database.sum.get(), 2);
-    });
+fn run_fails_only_if_its_stop_has_dropped_changes() {
+    for (is_spawned, is_used, is_down, is_lost) in [
+        (false, true, true, true),
+        (true, true, true, true),
+        (false, true, false, false),
+        (true, true, false, false),
+        (false, false, true, false),
+        (true, false, true, false),
+    ] {
+        Service::run(async |service| {
+            let (result, mut handle) = (Rc::new(Cell::new(None)), None);
+            service.start_with(|replica, stop| {
+                let (state, job) = replica.leadership().with_write_behind(
+                    Duration::MAX,
+                    async |_| Ok(()),
+                    |(), _| (),
+                    async move |(), _| (!is_down).then_some(()).ok_or("refused".into()),
+                );
+                handle = Some(state);
+                let result = Rc::clone(&result);
+                let job = match is_spawned {
+                    true => tokio::spawn(job).map(drop).left_future(),
+                    false => job.right_future(),
+                };
+                replica.run(job, stop).map(move |it| result.set(Some(it)))
+            });
+            sleep(secs(5)).await;
+            if is_used {
+                drop(handle.unwrap().route(Duration::ZERO).await.unwrap());
+            }
+            service.stop(0);
+            sleep(secs(25)).await;
+            let result = result.take().expect("the replica has stopped");
+            let case = (is_spawned, is_used, is_down);
+            assert_eq!(
+                matches!(result, Err(ReplicaError::Unsaved)),
+                is_lost,
+                "{case:?}"
+            );
+        });
+    }
 }
 
 #[test]
@@ -183,7 +217,7 @@ fn a_metric_counts_the_states_that_hold_their_requests() {
         let states = start(service, &Database::new(secs(35)));
         sleep(secs(3)).await;
         assert_eq!(add(&states).await, 3);
-        for (millis, count) in [(20_000, 0), (35_000, 3), (50_000, 0)] {
+        for (millis, count) in [(20_000, 0), (35_000, 3), (75_000, 0)] {
             service.at(millis).await;
             let line = format!("streamraft_states_held{{service=\"orders\"}} {count}\n");
             let text = recorder.handle().render();

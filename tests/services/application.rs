@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, FutureExt, LocalBoxFuture, OptionFuture, join_all, select};
 use rand::RngExt;
-use streamraft::{RouteError, Shares, StateGuard, Token};
+use streamraft::{RouteError, SaveCall, Shares, StateGuard, Token};
 use tokio::time::sleep;
 
 use crate::health;
@@ -20,38 +20,69 @@ use crate::node::{Node, Report};
 use crate::plan::{KEYS, Settings, Work, millis};
 use crate::requests::Router;
 use crate::rules::Safety;
+use crate::timeline::{Key, Span};
 use crate::world::{Process, World};
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
 /// A counter for each key. The leader's counter has no key.
-pub(crate) type Counters = RefCell<BTreeMap<Option<u8>, u64>>;
+type Counts = BTreeMap<Key, u64>;
+
+#[derive(Default)]
+pub(crate) struct Counters {
+    pub(crate) counts: RefCell<Counts>,
+    /// The counts at the last call of `copy`.
+    copied: RefCell<Counts>,
+    /// Orders the writes through a cache.
+    pub(crate) turn: tokio::sync::Mutex<()>,
+}
+
+impl Counters {
+    /// Returns only the counts that have changed, unless an earlier copy may not be stored.
+    fn copy(&self, call: SaveCall) -> Counts {
+        let mut counts = self.counts.borrow().clone();
+        let before = self.copied.replace(counts.clone());
+        counts.retain(|key, count| call.is_repeat() || before.get(key) != Some(count));
+        counts
+    }
+}
 
 const TICK: Duration = Duration::from_millis(500);
 
-pub(crate) const SAVE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Stores each counter together with the highest token that has loaded it.
 #[derive(Default)]
-pub(crate) struct Database(RefCell<BTreeMap<Option<u8>, Row>>);
+pub(crate) struct Database {
+    /// Each counter, with the highest version that has loaded or stored it.
+    rows: RefCell<BTreeMap<Key, (Option<Version>, u64)>>,
+    /// The saves that have begun and not returned. Those that were cancelled arrive just after the next one under their token.
+    pending: RefCell<BTreeMap<(Option<u32>, Version), Counts>>,
+}
 
-type Row = (Option<Token>, u64);
+/// A token, and the number of a save.
+type Version = (Token, u64);
 
 impl Database {
-    pub(crate) fn count(&self, key: Option<u8>) -> u64 {
-        self.0.borrow().get(&key).map_or(0, |(_, count)| *count)
+    pub(crate) fn count(&self, key: Key) -> u64 {
+        self.rows.borrow().get(&key).map_or(0, |(_, count)| *count)
     }
 
-    fn update(&self, key: Option<u8>, token: Token, count: Option<u64>) -> Result<u64, Failure> {
-        let mut rows = self.0.borrow_mut();
+    pub(crate) fn update(
+        &self,
+        key: Key,
+        version: Version,
+        count: Option<u64>,
+    ) -> Result<u64, Failure> {
+        let mut rows = self.rows.borrow_mut();
         let row = rows.entry(key).or_default();
-        if row.0 > Some(token) {
+        if row.0 > Some(version) {
             return Err("the token is outdated".into());
         }
-        *row = (Some(token), count.unwrap_or(row.1));
+        *row = (Some(version), count.unwrap_or(row.1));
         Ok(row.1)
     }
 }
+
+/// The result of `access`, and the time from the call to its return.
+type Access = (Result<StateGuard<Counters>, RouteError>, Span);
 
 #[derive(Clone)]
 pub(crate) struct App {
@@ -90,7 +121,8 @@ impl App {
                 world.executor.spawn(Some(pid), job);
             }
         }
-        node.run(join_all(jobs), stopped, reports).await;
+        let is_clean = node.run(join_all(jobs), stopped, reports).await;
+        world.ledger.timeline().life(pid).has_stopped_cleanly = is_clean;
         world.ledger.timeline().life(pid).ended_at = Some(world.ledger.now());
         // The server refuses new requests, and finishes the others.
         self.process.router.take();
@@ -147,7 +179,8 @@ impl App {
                         app.work(Unit::of_leader(Subject::Job), term.token(), work)
                             .await?;
                         if let Some(state) = &state {
-                            app.count(None, term.token(), app.note_time(state.access(&term).await));
+                            let access = app.timed(state.access(&term)).await;
+                            app.count(None, term.token(), access).await;
                         }
                     }
                     app.world.ledger.on_job_end();
@@ -199,8 +232,8 @@ impl App {
                     }
                     ledger.on_run(app.process.pid, seconds(time), &app.world.plan);
                     // Unlike the jobs, a run holds its guard while it works.
-                    let access = OptionFuture::from(state.as_ref().map(|it| it.access(&term)));
-                    let access = access.await.map(|it| app.note_time(it));
+                    let access = state.as_ref().map(|it| app.timed(it.access(&term)));
+                    let access = OptionFuture::from(access).await;
                     let notice = match app.world.plan.features.runs_heed_notice {
                         true => term.expiring(5 * TICK).left_future(),
                         false => pending().right_future(),
@@ -208,7 +241,7 @@ impl App {
                     let unit = Unit::of_leader(Subject::Schedule);
                     app.work_until(notice, unit, term.token(), work).await?;
                     if let Some(access) = access {
-                        app.count(None, term.token(), access);
+                        app.count(None, term.token(), access).await;
                     }
                     Ok(())
                 });
@@ -227,11 +260,8 @@ impl App {
                 let unit = Unit::of_share(Subject::ShareJob, share, keys_of(&own, share));
                 app.work(unit, term.token(), work).await?;
                 if let Some(state) = &state {
-                    app.count(
-                        Some(share),
-                        term.token(),
-                        app.note_time(state.access(&term).await),
-                    );
+                    let access = app.timed(state.access(&term)).await;
+                    app.count(Some(share), term.token(), access).await;
                 }
             }
             Ok(())
@@ -239,26 +269,32 @@ impl App {
         Some(job.boxed_local())
     }
 
-    fn note_time<T>(&self, access: T) -> (T, Duration) {
-        (access, self.world.ledger.now())
+    async fn timed<T>(&self, access: impl Future<Output = T>) -> (T, Span) {
+        let began = self.world.ledger.now();
+        (access.await, Span(began, self.world.ledger.now()))
     }
 
     /// A job adds one to each counter of its state. The ledger then expects these counts at the next load.
-    fn count(
-        &self,
-        share: Option<u32>,
-        token: Token,
-        (access, admitted_at): (Result<StateGuard<Counters>, RouteError>, Duration),
-    ) {
+    async fn count(&self, share: Option<u32>, token: Token, (access, wait): Access) {
         let (World { ledger, plan, .. }, pid) = (&*self.world, self.process.pid);
         match access {
             Ok(guard) if guard.token() != token => {
                 ledger.fail(Safety::Token, format!("p{pid} got {guard:?} under {token}"));
             }
+            Ok(guard) if plan.features.is_cache => {
+                let keys = Vec::from_iter(guard.state().counts.borrow().keys().copied());
+                for key in keys {
+                    self.write_through(&guard, share, key).await;
+                }
+            }
             Ok(guard) => {
-                for (key, count) in guard.state().borrow_mut().iter_mut() {
+                let id = (pid, share, token);
+                if wait.length() >= plan.features.save_interval() {
+                    (ledger.timeline().lease(id, wait.1).late_accesses).push(wait.1);
+                }
+                for (key, count) in guard.state().counts.borrow_mut().iter_mut() {
                     *count += 1;
-                    ledger.on_write((pid, share, token), *key, *count, admitted_at);
+                    ledger.on_write(id, *key, *count, wait.1);
                 }
             }
             Err(error) if plan.is_gentle() => {
@@ -286,15 +322,19 @@ impl App {
         if features.leader_requests.is_some() || features.jobs_use_state {
             let (loader, saver) = (self.clone(), self.clone());
             let unit = || Unit::of_leader(Subject::State);
-            let (state, job) = router.leadership.named("counter").with_state(
-                async move |token| loader.load(unit(), token, work).await,
-                async move |token, state: &Counters| saver.save(unit(), token, state, work).await,
-            );
-            if features.saves_periodically {
-                state.save_every(SAVE_INTERVAL);
-            }
+            let view = router.leadership.named("counter");
+            let load = async move |token| loader.load(unit(), token, work).await;
+            let (state, job) = if features.is_cache {
+                let (state, job) = view.with_cache(load);
+                (state, job.boxed_local())
+            } else {
+                let store = async move |counts, call| saver.store(unit(), counts, call, work).await;
+                let interval = features.save_interval();
+                let (state, job) = view.with_write_behind(interval, load, Counters::copy, store);
+                (state, job.boxed_local())
+            };
             router.leader_state = Some(state);
-            jobs.push(job.boxed_local());
+            jobs.push(job);
         }
         if let Some(shares) = router
             .shares
@@ -304,17 +344,23 @@ impl App {
             let (loader, saver, own) = (self.clone(), self.clone(), shares.clone());
             let unit = move |share| Unit::of_share(Subject::State, share, keys_of(&own, share));
             let same_unit = unit.clone();
-            let (state, job) = shares.with_state(
-                async move |share, token| loader.load(unit(share), token, work).await,
-                async move |share, token, state: &Counters| {
-                    saver.save(same_unit(share), token, state, work).await
-                },
-            );
-            if features.saves_periodically {
-                state.save_every(SAVE_INTERVAL);
-            }
+            let load = async move |share, token| loader.load(unit(share), token, work).await;
+            let (state, job) = if features.is_cache {
+                let (state, job) = shares.with_cache(load);
+                (state, job.boxed_local())
+            } else {
+                let (state, job) = shares.with_write_behind(
+                    features.save_interval(),
+                    load,
+                    |_, state, call| state.copy(call),
+                    async move |share, counts, call| {
+                        saver.store(same_unit(share), counts, call, work).await
+                    },
+                );
+                (state, job.boxed_local())
+            };
             router.share_state = Some(state);
-            jobs.push(job.boxed_local());
+            jobs.push(job);
         }
         router
     }
@@ -324,26 +370,43 @@ impl App {
         self.work(unit.loading(), token, work).await?;
         let mut counters = BTreeMap::new();
         for key in keys {
-            let count = world.database.update(key, token, None)?;
+            let count = world.database.update(key, (token, 0), None)?;
             world.ledger.on_load(key, count);
             counters.insert(key, count);
         }
-        Ok(RefCell::new(counters))
+        let counts = RefCell::new(counters);
+        Ok(Counters {
+            counts,
+            ..Counters::default()
+        })
     }
 
-    /// A save is atomic: if it fails or is cut off, it stores nothing.
-    async fn save(
+    /// A save is atomic: if it fails or is cut off, it stores nothing in time.
+    async fn store(
         &self,
         unit: Unit,
-        token: Token,
-        state: &Counters,
+        counts: Counts,
+        call: SaveCall,
         work: Work,
     ) -> Result<(), Failure> {
-        let counters = state.borrow().clone();
+        let (database, share, token) = (&self.world.database, unit.share, call.token());
+        let (version, pending) = ((token, call.number()), &database.pending);
+        let overwritten = pending
+            .borrow_mut()
+            .insert((share, version), counts.clone());
+        assert!(overwritten.is_none(), "two saves have {version:?}");
         let work = self.world.plan.features.saves.unwrap_or(work);
-        self.work(unit, token, work).await?;
-        for (key, count) in counters {
-            self.world.database.update(key, token, Some(count))?;
+        let result = self.work(unit, token, work).await;
+        pending.borrow_mut().remove(&(share, version));
+        result?;
+        for (key, count) in counts {
+            database.update(key, version, Some(count))?;
+        }
+        let own = (share, (token, 0))..(share, (token, u64::MAX));
+        for ((_, version), counts) in pending.borrow_mut().extract_if(own, |_, _| true) {
+            for (key, count) in counts {
+                let _ = database.update(key, version, Some(count));
+            }
         }
         Ok(())
     }

@@ -59,25 +59,22 @@ fn the_leader_saves_before_an_outage_ends_its_lease_and_its_work_is_not_told_to_
     assert_eq!(ends(&ledger, None), [false]);
 }
 
-/// Requests are held and their changes are saved, but the periodic saves go on until the lease ends.
+/// Requests are held and their changes are saved, so no periodic save is left for the end of the lease to cut off.
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
-fn a_save_that_is_cut_off_is_logged_even_if_nothing_is_lost() {
+fn periodic_saves_pause_after_the_save_before_an_expiry() {
     let features = Features {
-        saves_periodically: true,
+        saves_often: true,
         heeds_notice: true,
         ..leader_state(SLOW)
     };
-    let ledger = check(&Plan {
+    check_without_loss(&Plan {
         seed: 5,
         ..plan(
             features,
             &[(0, Event::Outage(Outage::Refuses, 28 * SECOND))],
         )
     });
-    let history = ledger.history();
-    assert!(ledger.losses().is_empty(), "{history}");
-    assert!(history.contains("dropped during a save"), "{history}");
 }
 
 #[test]
@@ -131,7 +128,7 @@ fn a_first_lease_that_is_nearly_over_admits_no_request() {
 #[ignore = "second level: `tests/long` runs it"]
 fn the_pause_after_a_failed_save_does_not_delay_the_last_one() {
     let plan = Plan::with_independent_faults(44923);
-    let fits = plan.features.has_hanging_requests() && plan.features.saves_periodically;
+    let fits = plan.features.has_hanging_requests() && plan.features.saves_often;
     assert!(fits, "choose another seed: {plan:?}");
     check(&plan);
 }

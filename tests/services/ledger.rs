@@ -31,6 +31,8 @@ pub(crate) enum Subject {
     Load,
     /// A save.
     State,
+    /// A write through a cache.
+    Write,
     Consumer,
 }
 
@@ -283,7 +285,8 @@ impl Ledger {
         };
         let mut others = books.running.values();
         let (pid, other, ..) = others.find(|(pid, other, ..)| {
-            let is_repeated = other.subject == unit.subject && unit.subject != Subject::Request;
+            let is_repeated = other.subject == unit.subject
+                && !matches!(unit.subject, Subject::Request | Subject::Write);
             (*pid != process || is_repeated)
                 && other.keys.iter().any(|it| unit.keys.contains(it))
                 && is_awake(pid)
@@ -398,6 +401,7 @@ impl Ledger {
     pub(crate) fn expect_progress(&self, features: &Features) {
         let (leader, keys): (_, Vec<_>) = ([None], (0..KEYS).map(Some).collect());
         let consumer = features.consumer.and(Some(Work::Quick));
+        let writes = |requests: Option<Work>| requests.filter(|_| features.is_cache);
         let expected = [
             (Subject::Consumer, consumer, &leader[..]),
             (Subject::Job, features.job, &leader),
@@ -405,6 +409,8 @@ impl Ledger {
             (Subject::Request, features.leader_requests, &leader),
             (Subject::ShareJob, features.share_job, &keys),
             (Subject::Request, features.key_requests, &keys),
+            (Subject::Write, writes(features.leader_requests), &leader),
+            (Subject::Write, writes(features.key_requests), &keys),
         ];
         for (subject, _, keys) in expected.into_iter().filter(|it| it.1.is_some()) {
             self.books()

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::application::SAVE_INTERVAL;
 use crate::ledger::Subject;
 use crate::plan::{Event, Features, Plan, Target, Work};
 use crate::rules::{Safety, Violation};
@@ -12,8 +11,8 @@ use crate::timeline::{Done, Key, Lease, LeaseId, Outcome, Span, Timeline, ms};
 /// The longest pause before a failed save is retried.
 const MAX_RETRY_PAUSE: Duration = ms(2_010);
 
-/// How often a used state is saved without `save_every`, and for how long its saves may fail (`state.md`).
-const DEFAULT_INTERVAL: Duration = ms(10_000);
+/// For how long saves may fail before requests wait, with an interval of at most that time (`state.md`).
+const GRACE: Duration = ms(10_000);
 
 /// A save may take this long, or the drain timeout if that is longer.
 pub(crate) const SAVE_TIME: Duration = ms(20_000);
@@ -35,7 +34,16 @@ pub(crate) fn check(timeline: &Timeline, plan: &Plan, losses: &[Loss]) -> Vec<Vi
     let mut found = Vec::new();
     for loss in losses {
         let lease = &timeline.leases[&loss.lease];
-        if plan.is_gentle() || !is_excused(timeline, lease, loss) {
+        let life = &timeline.lives[&loss.lease.0];
+        // A stalled process can notice a loss just before its stop.
+        let is_concealed = life.has_stopped_cleanly
+            && life.asked_to_stop_at.is_some_and(|at| at < lease.span.1)
+            && timeline.stalls(loss.lease.0).next().is_none();
+        if is_concealed {
+            let text = format!("`run` has returned `Ok` after {loss:?}");
+            found.push(Violation::new(Safety::LostWrite, text));
+        }
+        if plan.is_gentle() || plan.features.is_cache || !is_excused(timeline, lease, loss) {
             let (end, save) = (lease.span.1, lease.done(Subject::State).next_back());
             let Loss {
                 lease: id,
@@ -48,11 +56,9 @@ pub(crate) fn check(timeline: &Timeline, plan: &Plan, losses: &[Loss]) -> Vec<Vi
             found.push(Violation::new(Safety::LostWrite, text));
         }
     }
-    for (id, lease) in &timeline.leases {
+    for (id, lease) in timeline.leases.iter().filter(|_| !plan.features.is_cache) {
         found.extend(find_large_loss(timeline, plan, id, lease));
-        if plan.features.saves_periodically {
-            found.extend(find_missed_save(timeline, id, lease));
-        }
+        found.extend(find_missed_save(timeline, plan, id, lease));
     }
     found
 }
@@ -103,18 +109,16 @@ fn is_retrying(lease: &Lease) -> bool {
 }
 
 /// Limits what a crash at any moment would lose. Once a change is unsaved, further ones are admitted for at most one interval, plus
-/// the time for which the next save may fail or hang. No plan has so many shares that a save must wait for its turn.
+/// the time for which the next save may fail or hang. After that, a job gets one guard per interval. No plan has so many shares that a save must wait for its turn.
 fn find_large_loss(
     timeline: &Timeline,
     plan: &Plan,
     id: &LeaseId,
     lease: &Lease,
 ) -> Option<Violation> {
-    let interval = match plan.features.saves_periodically {
-        true => SAVE_INTERVAL,
-        false => DEFAULT_INTERVAL,
-    };
-    let admissions = lease.writes.iter().map(|it| it.0);
+    let interval = plan.features.save_interval();
+    let admissions =
+        (lease.writes.iter().map(|it| it.0)).filter(|at| !lease.late_accesses.contains(at));
     admissions.filter(|at| *at < lease.open().1).find_map(|at| {
         let mut saves = lease.done(Subject::State).filter(|it| it.span.1 <= at);
         let mut has_failed = false;
@@ -125,7 +129,7 @@ fn find_large_loss(
         let saved = saved.map_or(Span::default(), |it| it.span);
         let first = lease.writes.iter().find(|it| it.1 > saved.0)?.1;
         let grace = match has_failed {
-            true => DEFAULT_INTERVAL,
+            true => GRACE,
             false => SAVE_TIME.max(timeline.lives[&id.0].drain_timeout),
         };
         let since = first.max(saved.1);
@@ -154,23 +158,33 @@ pub(crate) fn overdue_times(timeline: &Timeline, id: &LeaseId, lease: &Lease) ->
         .filter(|_| last_save.is_some_and(|it| !is_success(it)));
     let saves = Vec::from_iter(lease.done(Subject::State));
     let times = saves.split_inclusive(|it| is_success(it)).map(|attempts| {
-        let grace = match attempts[0].outcome {
-            Outcome::Failed => DEFAULT_INTERVAL,
-            Outcome::Succeeded | Outcome::CutOff => SAVE_TIME,
-        };
+        let began = attempts[0].span.0;
+        let failure = attempts.iter().find(|it| it.outcome == Outcome::Failed);
+        let grace = failure.map_or(SAVE_TIME, |it| (it.span.1 - began).clamp(GRACE, SAVE_TIME));
         let success = attempts.last().filter(|it| is_success(it));
-        let since = trial.take().unwrap_or(attempts[0].span.0 + grace);
+        let since = trial.take().unwrap_or(began + grace);
         Span(since, success.map_or(lease.span.1, |it| it.span.1))
     });
     times.filter(|it| it.0 < it.1).collect()
 }
 
-/// With `save_every`, each save begins within one interval of the last one, until a handover begins.
-fn find_missed_save(timeline: &Timeline, id: &LeaseId, lease: &Lease) -> Option<Violation> {
-    let serving = Span(lease.loaded_at()?, lease.open().1);
-    let pauses = serving.without(lease.done(Subject::State).map(|it| it.span));
-    let is_long = |it: &Span| timeline.awake(id.0, *it) > SAVE_INTERVAL + ms(10);
-    let pause = pauses.into_iter().find(is_long)?;
+/// Until a handover begins, a save begins within one interval of each change, or of the end of the save that was running then.
+fn find_missed_save(
+    timeline: &Timeline,
+    plan: &Plan,
+    id: &LeaseId,
+    lease: &Lease,
+) -> Option<Violation> {
+    let saves = || lease.done(Subject::State).map(|it| it.span);
+    let mut pauses = lease.writes.iter().map(|&Span(_, at)| {
+        let since = saves().rfind(|it| it.0 < at).map_or(at, |it| it.1.max(at));
+        let next = saves()
+            .find(|it| it.0 >= at)
+            .map_or(Duration::MAX, |it| it.0);
+        Span(since, next.min(lease.open().1))
+    });
+    let limit = plan.features.save_interval() + ms(10);
+    let pause = pauses.find(|it| it.0 < it.1 && timeline.awake(id.0, *it) > limit)?;
     let text = format!("{id:?} saved nothing in {pause:?}");
     Some(Violation::new(Safety::MissedSave, text))
 }
@@ -193,9 +207,7 @@ fn a_stop_tries_a_last_save_although_a_periodic_one_hangs() {
             seed,
             ..plan(features.clone(), &events)
         });
-        ledger
-            .history()
-            .contains("the handover has cancelled a save")
+        ledger.history().contains("cancelled a periodic save")
     };
     assert!((1..4).map(stop).filter(|it| *it).count() > 0);
 }

@@ -5,6 +5,7 @@
 
 mod allowances;
 mod application;
+mod cache;
 mod coincidences;
 mod common_causes;
 mod consumer;

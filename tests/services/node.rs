@@ -1,13 +1,16 @@
 //! The two ways in which a process drives its node, as the manual shows them.
 
 use futures::channel::{mpsc, oneshot};
+use futures::future::Either;
 use futures::future::select;
 use futures::{FutureExt, StreamExt, try_join};
 use std::pin::pin;
 use std::time::SystemTime;
 use streamraft::register_election::ReplicaId;
 use streamraft::transport::{Adapter, Mesh};
-use streamraft::{Command, Leadership, RegisterMessage, RegisterNode, Replica, Schedule, Shares};
+use streamraft::{
+    Command, Leadership, RegisterMessage, RegisterNode, Replica, ReplicaError, Schedule, Shares,
+};
 
 /// What the application tells its node about itself.
 #[derive(Clone, Copy, Debug)]
@@ -48,12 +51,13 @@ impl Node {
         }
     }
 
+    /// Returns whether the node has claimed that its stop has saved all changes. A bare node does not tell.
     pub(crate) async fn run(
         self,
         jobs: impl Future,
         stopped: oneshot::Receiver<()>,
         reports: mpsc::UnboundedReceiver<Report>,
-    ) {
+    ) -> bool {
         match self {
             Self::Replica(replica) => {
                 let jobs = jobs.then(|_| std::future::pending::<()>());
@@ -62,8 +66,10 @@ impl Node {
                     Report::Fit(is_fit) => handle.set_fit(is_fit),
                     Report::Priority(_) => unreachable!("a `Replica` has no priority"),
                 });
-                let run = async { replica.run(jobs, stopped).await.unwrap() };
-                select(pin!(reports), pin!(run)).await;
+                match select(pin!(reports), pin!(replica.run(jobs, stopped))).await {
+                    Either::Left(_) | Either::Right((Err(ReplicaError::Unsaved), _)) => false,
+                    Either::Right((result, _)) => result.map(|()| true).unwrap(),
+                }
             }
             Self::Bare(parts) => {
                 let (node, mesh) = *parts;
@@ -85,6 +91,7 @@ impl Node {
                     let Ok(_) = try_join!(outgoing, incoming, jobs.map(Ok));
                 };
                 select(pin!(reports), pin!(run)).await;
+                false
             }
         }
     }

@@ -103,11 +103,15 @@ impl Judge<'_> {
                 Subject::CarelessJob | Subject::Load => true,
                 // A run is told to finish up to three quarters of the drain timeout before the other work.
                 Subject::Schedule => lease.drained_at.is_some_and(|it| at.0 >= it + limit / 5),
-                // A handover cancels a periodic save at the drain timeout, or once it has hung for long (`state.md`).
-                Subject::State if at.0 < lease.span.1 => lease.drained_at.is_some_and(|drain| {
-                    let has_hung = it.span.length() >= SAVE_TIME.max(limit) * 2;
-                    it.span.0 <= drain && (at.0 >= drain + limit || at.0 >= drain && has_hung)
-                }),
+                // A periodic save is cancelled if it hangs, and yields to a handover or to a lease that runs low (`state.md`).
+                Subject::State if at.0 < lease.span.1 => {
+                    let mut expiries = self.timeline.expiries.iter();
+                    it.span.length() >= SAVE_TIME
+                        || lease
+                            .drained_at
+                            .is_some_and(|drain| it.span.meets(Span::at(drain)))
+                        || expiries.any(|it| (it.0, it.1) == (id.0, id.1) && it.2.meets(at))
+                }
                 _ => self.timeline.has_timed_out(id.0, lease),
             };
             !has_had_time && !self.is_victim(id.0, at) && !self.is_disturbed(at, allowed)
@@ -142,7 +146,7 @@ impl Judge<'_> {
             *at < lease.open().1 && !has_reason
         };
         let at = saves.find(is_needless)?;
-        let is_expected = self.plan.features.saves_periodically;
+        let is_expected = self.plan.features.saves_often;
         (!is_expected)
             .then(|| Violation::new(Quality::NeedlessSave, format!("{id:?} saved at {at:?}")))
     }
@@ -236,6 +240,7 @@ impl Judge<'_> {
                 .plan
                 .features
                 .state
+                .filter(|_| !self.plan.features.is_cache)
                 .map_or(Duration::ZERO, |_| OUTAGE_NOTICE);
             if key.is_none() && !notice.is_zero() {
                 closed.extend(self.times_without_register());
@@ -308,16 +313,17 @@ impl Judge<'_> {
         waits.map(|it| self.with_retries(it.extended(POLL + PROMISE)))
     }
 
-    /// Requests wait for the load, and for the work that a handover drains.
+    /// Requests wait for the load, for the work that a handover drains, and for the token under which a cache is loaded again.
     fn closed_by_own_work(&self, lease: &Lease) -> Vec<Span> {
         let has_load = lease.done(Subject::Load).next().is_some();
         let loaded_at = lease.loaded_at().unwrap_or(lease.span.1);
         let loading = has_load.then_some(Span(lease.span.0, loaded_at));
         let draining = lease.drained_at.map(|at| Span(at, lease.span.1));
-        loading.into_iter().chain(draining).collect()
+        let stale = lease.stale_at.map(|at| Span(at, lease.span.1));
+        loading.into_iter().chain(draining).chain(stale).collect()
     }
 
-    /// A slow scheduled run and slow jobs take up to 1.75 times the drain timeout. That timeout restarts after a periodic save.
+    /// A slow scheduled run and slow jobs take up to 1.75 times the drain timeout.
     fn find_slow_exit(&self) -> Option<Violation> {
         self.timeline.lives.iter().find_map(|(pid, life)| {
             let stop = Span(life.asked_to_stop_at?, life.ended_at?);
@@ -329,13 +335,6 @@ impl Judge<'_> {
             let mut work = features.schedule.into_iter().chain(state.flatten());
             let has_slow_runs = features.schedule.is_some() && work.any(|it| it != Work::Quick);
             let drain = life.drain_timeout * if has_slow_runs { 7 } else { 4 } / 4;
-            let leases = (self.timeline.leases.iter()).filter(|(id, _)| id.0 == *pid);
-            let waits = leases.filter_map(|(_, lease)| {
-                let at = lease.drained_at.filter(|_| stop.meets(lease.span))?;
-                let save = lease.done(Subject::State).rfind(|it| it.span.0 < at)?;
-                (save.span.1 < lease.span.1).then(|| Span(at, save.span.1).length())
-            });
-            let drain = drain + waits.max().unwrap_or_default();
             let is_slow = self.timeline.awake(*pid, stop) > drain + EXIT;
             is_slow
                 .then(|| Violation::new(Quality::SlowExit, format!("p{pid} stopped in {stop:?}")))

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::consumer::{self, Consumer};
 use crate::register::{Access, Outage};
-use crate::{common_causes, lasting_causes, slow_host};
+use crate::{cache, common_causes, lasting_causes, slow_host};
 
 /// The keys of the service. Slow work of the shares affects only the share of key 0.
 pub(crate) const KEYS: u8 = 8;
@@ -39,9 +39,11 @@ pub(crate) struct Features {
     pub(crate) share_job: Option<Work>,
     pub(crate) leader_requests: Option<Work>,
     pub(crate) key_requests: Option<Work>,
-    /// Requests go through `with_state`, whose `load` and `save` do this work.
+    /// Requests use a state, whose `load` and `store` do this work.
     pub(crate) state: Option<Work>,
-    /// The work of `save`, if it differs from that of `load`.
+    /// That state is a cache, and not write-behind.
+    pub(crate) is_cache: bool,
+    /// The work of `store`, or of the writes through a cache, if it differs from that of `load`.
     pub(crate) saves: Option<Work>,
     /// The job, the shares' jobs and the scheduled runs also change that state.
     pub(crate) jobs_use_state: bool,
@@ -58,7 +60,7 @@ pub(crate) struct Features {
     pub(crate) is_at_most_once: bool,
     pub(crate) runs_each_missed: bool,
     pub(crate) max_attempts: Option<u32>,
-    pub(crate) saves_periodically: bool,
+    pub(crate) saves_often: bool,
     /// The job returns when an outage is about to end its lease.
     pub(crate) heeds_notice: bool,
     /// A scheduled run gives up, with an error, when an outage is about to end its lease.
@@ -70,6 +72,11 @@ pub(crate) struct Features {
 impl Features {
     pub(crate) fn has_shares(&self) -> bool {
         self.share_job.or(self.key_requests).is_some()
+    }
+
+    /// The interval of a write-behind state.
+    pub(crate) fn save_interval(&self) -> Duration {
+        Duration::from_secs(if self.saves_often { 2 } else { 10 })
     }
 
     pub(crate) fn has_hanging_requests(&self) -> bool {
@@ -183,7 +190,9 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn random(seed: u64) -> Self {
-        slow_host::add(consumer::add(Self::with_lasting_causes(seed)))
+        cache::add(slow_host::add(consumer::add(Self::with_lasting_causes(
+            seed,
+        ))))
     }
 
     pub(crate) fn with_lasting_causes(seed: u64) -> Self {
@@ -295,7 +304,11 @@ impl Plan {
                 "state in jobs",
                 has_state && features.jobs_use_state && features.job.is_some(),
             ),
-            ("periodic saves", has_state && features.saves_periodically),
+            ("cache", features.is_cache),
+            (
+                "frequent saves",
+                has_state && !features.is_cache && features.saves_often,
+            ),
             (
                 "failing saves",
                 matches!(features.saves, Some(Work::Failing | Work::Broken)),
@@ -389,7 +402,7 @@ fn features(rng: &mut Rng, is_gentle: bool) -> Features {
         shares_database: rng.random_bool(0.3),
         is_at_most_once: rng.random_bool(0.2),
         heeds_notice: rng.random(),
-        saves_periodically: rng.random(),
+        saves_often: rng.random(),
         jobs_use_state: rng.random(),
         ..Features::default()
     };

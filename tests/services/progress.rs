@@ -171,6 +171,7 @@ impl Judge<'_> {
             causes.extend(&life.preferred_at);
             causes.extend(timeline.job_failures(*pid).concat());
         }
+        causes.extend(timeline.leases_of(None).filter_map(|(_, it)| it.stale_at));
         let mut starts = Vec::from_iter(timeline.leases_of(None).map(|(_, it)| it.span.0));
         starts.sort();
         let starts = starts.windows(MAX_STARTS + 1).find(|it| {

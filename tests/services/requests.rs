@@ -247,7 +247,7 @@ async fn serve(app: &App, router: &Router, request: Request, guard: &Guard) -> A
     let (pid, share, ledger) = (app.process.pid, unit.share, &app.world.ledger);
     let (lease, admitted_at) = (app.process.view(share).lease(), ledger.now());
     let left = lease.map(|end| Instant::from_std(end) - Instant::now());
-    if matches!(guard, Guard::State(_)) && left < Some(notice(share) / 2) {
+    if matches!(guard, Guard::State(_)) && !features.is_cache && left < Some(notice(share) / 2) {
         let text = format!("p{pid} admits {unit:?} with {left:?} left");
         ledger.fail(Safety::LateRequest, text);
     }
@@ -265,7 +265,14 @@ async fn serve(app: &App, router: &Router, request: Request, guard: &Guard) -> A
         }
     }
     if let Guard::State(guard) = guard {
-        let mut counters = guard.state().borrow_mut();
+        if features.is_cache {
+            return match app.write_through(guard, share, request.key).await {
+                true => Answer::Served,
+                false if guard.is_lost() => Answer::Broken(pid, "the lease has ended"),
+                false => Answer::Rejected,
+            };
+        }
+        let mut counters = guard.state().counts.borrow_mut();
         let count = counters.get_mut(&request.key).expect("the key is loaded");
         *count += 1;
         ledger.on_write(

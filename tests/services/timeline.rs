@@ -87,6 +87,10 @@ pub(crate) struct Lease {
     pub(crate) starts: Vec<Duration>,
     /// When each change to its state got its guard, and when it was acknowledged.
     pub(crate) writes: Vec<Span>,
+    /// When a job got its guard after it had waited for a whole interval of the saves.
+    pub(crate) late_accesses: Vec<Duration>,
+    /// When the first write through its cache failed or was cancelled.
+    pub(crate) stale_at: Option<Duration>,
 }
 
 impl Lease {
@@ -114,6 +118,8 @@ pub(crate) struct Life {
     /// When its node ended, or it was killed.
     pub(crate) ended_at: Option<Duration>,
     pub(crate) is_killed: bool,
+    /// `Replica::run` has returned `Ok`.
+    pub(crate) has_stopped_cleanly: bool,
     /// When it reported itself unfit.
     pub(crate) unfit: Vec<Span>,
     /// When it got the highest priority so far.

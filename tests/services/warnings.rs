@@ -6,13 +6,10 @@ use std::time::Duration;
 use crate::allowances::{OUTAGE_TOLERANCE, POLL};
 use crate::executor::Pid;
 use crate::ledger::{Subject, Unit};
-use crate::losses::Loss;
+use crate::losses::{Loss, SAVE_TIME};
 use crate::plan::{Plan, Work};
 use crate::rules::{Quality, Violation};
-use crate::timeline::{Fault, Span, Timeline, ms};
-
-/// A save that takes this long must have a warning.
-const SLOW_SAVE: Duration = Duration::from_millis(10_100);
+use crate::timeline::{Done, Fault, Lease, Outcome, Span, Timeline, ms};
 
 pub(crate) const NOBODY_FIT: &str = "all shares stop, because no replica is fit";
 
@@ -62,7 +59,7 @@ impl Log {
     }
 
     pub(crate) fn on_cut(&mut self, process: Pid, unit: &Unit, since: Duration) {
-        // One line counts the saves of all unused shares. `on_loss` requires a line of its own for a share that has lost a change.
+        // One line reports the saves of all unused shares. `on_loss` requires a line of its own for a share that has lost a change.
         let share = unit.share.filter(|_| unit.subject != Subject::State);
         self.owed.push(Owed {
             rule: Quality::SilentCut,
@@ -113,7 +110,7 @@ impl Log {
     }
 
     pub(crate) fn check(&mut self, timeline: &Timeline, plan: &Plan) -> Vec<Violation> {
-        self.expect_warnings_of_slow_saves(timeline);
+        self.expect_warnings_of_hung_saves(timeline);
         self.expect_warnings_of_failovers(timeline);
         if plan.features.has_shares() {
             self.expect_warnings_of_stopped_shares(timeline);
@@ -137,21 +134,25 @@ impl Log {
         missing.chain(needless).collect()
     }
 
-    fn expect_warnings_of_slow_saves(&mut self, timeline: &Timeline) {
+    fn expect_warnings_of_hung_saves(&mut self, timeline: &Timeline) {
         for (&(process, share, _), lease) in &timeline.leases {
-            let saves = lease.done(Subject::State).map(|it| it.span);
-            for save in saves.filter(|it| timeline.awake(process, *it) > SLOW_SAVE) {
-                // The shares whose saves hang together have one line.
+            let hung = lease.done(Subject::State).filter(|it| has_hung(it, lease));
+            for save in hung.map(|it| it.span) {
+                let is_own = |it: &Owed| {
+                    (it.process, it.since) == (Some(process), save.1)
+                        && it.words == words_for_cut(Subject::State, None)
+                };
+                self.owed.retain(|it| !is_own(it));
+                // Saves that keep failing are logged less and less often, and all shares have one line.
                 let siblings = (timeline.leases.iter())
-                    .filter(|(id, _)| id.0 == process && share.and(id.1).is_some())
-                    .flat_map(|(_, it)| it.done(Subject::State).map(|it| it.span));
-                let first = siblings.filter(|it| it.meets(save)).min().unwrap_or(save);
+                    .filter(|(id, _)| id.0 == process && share.is_some() == id.1.is_some())
+                    .flat_map(|(_, own)| own.done(Subject::State).filter(|it| has_hung(it, own)));
                 self.owed.push(Owed {
                     rule: Quality::SilentHang,
                     event: format!("p{process} saved in {save:?}"),
                     process: Some(process),
-                    since: first.0,
-                    words: words(&["WARN", "still saving"], None),
+                    since: siblings.map(|it| it.span.1).min().unwrap_or(save.1),
+                    words: words(&["WARN", "`store` has hung"], None),
                 });
             }
         }
@@ -224,6 +225,13 @@ impl fmt::Display for Log {
     }
 }
 
+/// Whether the save was cancelled at its own time limit, and not by a handover or the end of its lease.
+fn has_hung(save: &Done, lease: &Lease) -> bool {
+    save.outcome == Outcome::CutOff
+        && save.span.length() >= SAVE_TIME
+        && save.span.1 < lease.open().1
+}
+
 /// Each time in which a process ran, and reported itself fit.
 fn fit_spans(timeline: &Timeline) -> impl Iterator<Item = Span> {
     let lives = timeline.lives.values();
@@ -249,10 +257,8 @@ fn words_for_cut(subject: Subject, share: Option<u32>) -> Vec<String> {
         Subject::ShareJob => &["WARN", "job was cancel"],
         Subject::Request => &["WARN", "requests"],
         Subject::Load => &["cancel"],
-        Subject::State => &[
-            "WARN",
-            "the state was dropped|the handover has cancelled a save",
-        ],
+        Subject::State => &["the state was dropped|cancelled a periodic save"],
+        Subject::Write => &["WARN", "requests|cancel"],
     };
     words(of_subject, share)
 }

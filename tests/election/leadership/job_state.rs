@@ -34,7 +34,8 @@ impl Database {
     }
 
     fn counter(&self, view: &Leadership) -> (Counter, LocalBoxFuture<'_, ()>) {
-        let (counter, keeper) = view.with_state(
+        let (counter, keeper) = view.with_write_behind(
+            10 * SECOND,
             async move |_| {
                 sleep(self.load_time).await;
                 let failures = self.failing_loads.get();
@@ -44,8 +45,8 @@ impl Database {
                     _ => Err("refused".into()),
                 }
             },
-            async move |_, counter| {
-                let value = counter.get();
+            |counter, _| counter.get(),
+            async move |value, _| {
                 sleep(SECOND).await;
                 self.saves.borrow_mut().push(value);
                 Ok(())
@@ -266,10 +267,7 @@ async fn term_of(manual: &ManualLeadership) -> Term {
 async fn a_term_gets_only_the_state_of_its_own_share_and_token() {
     let ((shares, manual), (_, others)) =
         (ManualLeadership::shares(2), ManualLeadership::shares(2));
-    let (counters, keeper) = shares.with_state(
-        async |share, _| Ok(AtomicU32::new(share)),
-        async |_, _, _| Ok(()),
-    );
+    let (counters, keeper) = shares.with_cache(async |share, _| Ok(AtomicU32::new(share)));
     tokio::spawn(keeper);
     let (zero, one) = (term_of(&manual[0]).await, term_of(&manual[1]).await);
     for (share, term) in [(0, &zero), (1, &one)] {

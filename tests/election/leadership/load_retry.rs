@@ -29,7 +29,8 @@ async fn lead(failing_loads: usize, work: impl AsyncFn(&Stateful<()>, Term)) -> 
         }
         (start.elapsed().as_secs(), tokens.len() - 1)
     };
-    let (state, keeper) = manual.leadership().with_state(
+    let (state, keeper) = manual.leadership().with_write_behind(
+        10 * SECOND,
         async |token| {
             let loads = &mut history.borrow_mut().loads;
             loads.push(event(token));
@@ -37,8 +38,9 @@ async fn lead(failing_loads: usize, work: impl AsyncFn(&Stateful<()>, Term)) -> 
                 .then_some(())
                 .ok_or("refused".into())
         },
-        async |token, ()| {
-            history.borrow_mut().saves.push(event(token));
+        |(), _| (),
+        async |(), call| {
+            history.borrow_mut().saves.push(event(call.token()));
             Ok(())
         },
     );
@@ -103,13 +105,10 @@ async fn a_job_that_was_refused_the_state_restarts_after_the_run() {
 async fn without_a_scheduled_run_each_load_has_its_own_token() {
     let (shares, manual) = ManualLeadership::shares(200);
     let tokens = RefCell::new(Vec::new());
-    let (_states, keeper) = shares.with_state(
-        async |_, token| {
-            tokens.borrow_mut().push(token);
-            Err("refused".into())
-        },
-        async |_, _, (): &()| Ok(()),
-    );
+    let (_states, keeper) = shares.with_cache(async |_, token| {
+        tokens.borrow_mut().push(token);
+        Err::<(), _>("refused".into())
+    });
     let script = async move {
         for share in &manual {
             share.grant();

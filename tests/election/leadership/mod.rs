@@ -1,6 +1,7 @@
 //! `Leadership`: the rest of a program works only while its node has a lease.
 
 mod blocked;
+mod cache;
 mod cancelled;
 mod failing_work;
 mod fairness;

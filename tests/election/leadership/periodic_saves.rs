@@ -34,9 +34,20 @@ struct Database {
     running: Cell<(u32, u32)>,
     /// The counter of share 0.
     value: Cell<u32>,
+    /// `None`: 10 s.
+    interval: Option<Duration>,
+    /// The number of each save, and whether it was a repeat.
+    calls: RefCell<Vec<(u64, bool)>>,
 }
 
 impl Database {
+    fn saving_every(interval: Duration) -> Self {
+        Self {
+            interval: Some(interval),
+            ..Self::default()
+        }
+    }
+
     async fn save(&self, share: u32, value: u32) -> Result<(), &'static str> {
         self.attempts.borrow_mut().push((Instant::now(), share));
         self.running.update(|(it, most)| (it + 1, most.max(it + 1)));
@@ -60,9 +71,16 @@ impl Database {
     ) -> Log {
         let (log, _listening) = listen(Level::INFO);
         let (shares, manual) = ManualLeadership::shares(count);
-        let (counters, job) = shares.with_state(
+        let (counters, job) = shares.with_write_behind(
+            self.interval.unwrap_or(10 * SECOND),
             async |_, _| Ok(Cell::new(self.value.get())),
-            async |share, _, it| Ok(self.save(share, it.get()).await?),
+            |_, counter, call| {
+                self.calls
+                    .borrow_mut()
+                    .push((call.number(), call.is_repeat()));
+                counter.get()
+            },
+            async |share, value, _| Ok(self.save(share, value).await?),
         );
         for share in &manual {
             share.grant();
@@ -98,7 +116,7 @@ async fn serve(counters: &StatefulShares<Cell<u32>>, seconds: u32) -> u32 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_is_saved_every_ten_seconds_while_it_is_used_unless_the_program_opts_out() {
+async fn a_state_is_saved_at_its_interval_while_it_is_used() {
     let database = Database::default();
     let saves = || (database.attempts.borrow().len(), database.value.get());
     let script = async |_: &[_], counters: &StatefulShares<_>| {
@@ -111,12 +129,76 @@ async fn a_state_is_saved_every_ten_seconds_while_it_is_used_unless_the_program_
 
         database.is_down.set(true);
         assert!(serve(counters, 30).await < 20);
-        counters.save_every(Duration::MAX);
-        let before = saves();
-        assert_eq!(serve(counters, 100).await, 100);
-        assert_eq!(saves(), before);
     };
     database.run(1, script).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_an_interval_only_a_handover_saves_and_no_request_waits() {
+    let database = Database::saving_every(Duration::MAX);
+    let script = async |manual: &[ManualLeadership], counters: &StatefulShares<_>| {
+        database.is_down.set(true);
+        assert_eq!(serve(counters, 100).await, 100);
+        database.is_down.set(false);
+        assert!(database.attempts.borrow().is_empty() && manual[0].hand_over(DRAIN).await);
+        assert_eq!(database.value.get(), 100);
+    };
+    database.run(2, script).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn saves_are_numbered_and_know_whether_the_last_one_has_failed_or_was_cancelled() {
+    let database = Database::default();
+    let script = async |manual: &[ManualLeadership], counters: &StatefulShares<_>| {
+        serve(counters, 15).await;
+        database.is_down.set(true);
+        sleep(5 * SECOND + SECOND / 20).await;
+        database.is_down.set(false);
+        serve(counters, 5).await;
+        database.save_time.set(99 * SECOND);
+        serve(counters, 6).await;
+        database.save_time.set(Duration::ZERO);
+        assert!(manual[0].hand_over(SECOND).await);
+        manual[0].grant();
+        serve(counters, 11).await;
+    };
+    let log = database.run(1, script).await;
+    let expected = [
+        (1, false),
+        (2, false),
+        (3, true),
+        (4, false),
+        (5, true),
+        (1, false),
+    ];
+    assert_eq!(database.calls.take(), expected);
+    assert_eq!(log.count("cancelled a periodic save"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn saves_that_are_only_slow_get_more_time_after_a_cancellation() {
+    let database = Database::default();
+    database.save_time.set(50 * SECOND);
+    let script = async |_: &[_], counters: &StatefulShares<_>| {
+        serve(counters, 150).await;
+    };
+    database.run(1, script).await;
+    assert_eq!(
+        database.calls.take(),
+        [(1, false), (2, true), (3, true), (4, false)]
+    );
+}
+
+/// Eight saves of 3 s at a time cannot keep up with 100 shares.
+#[tokio::test(start_paused = true)]
+async fn a_busy_database_gets_no_more_than_eight_saves_at_a_time() {
+    let database = Database::default();
+    database.save_time.set(3 * SECOND);
+    let script = async |_: &[_], counters: &StatefulShares<_>| {
+        assert_eq!(serve(counters, 60).await, 60);
+    };
+    database.run(100, script).await;
+    assert_eq!(database.running.get().1, 8);
 }
 
 #[tokio::test(start_paused = true)]
@@ -143,17 +225,14 @@ async fn the_saves_of_shares_are_spread_and_take_turns_but_hung_ones_stop_no_oth
         database.attempts.take();
         serve(counters, 21).await;
         let saved = BTreeSet::from_iter(database.attempts.take().into_iter().map(|it| it.1));
-        assert_eq!(saved, (8..40).collect());
+        assert!(saved.is_superset(&(8..40).collect()), "{saved:?}");
     };
     database.run(40, script).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn requests_wait_while_saves_fail_or_hang_and_all_shares_have_one_line() {
-    for (hangs, expected, line) in [
-        (false, 19..=21, "cannot save"),
-        (true, 29..=41, "still saving"),
-    ] {
+    for (hangs, expected, line) in [(false, 19..=21, "cannot save"), (true, 29..=41, "has hung")] {
         let database = Database::default();
         let script = async |_: &[_], counters: &StatefulShares<_>| {
             let counter = counters.get(0).unwrap();
@@ -167,7 +246,7 @@ async fn requests_wait_while_saves_fail_or_hang_and_all_shares_have_one_line() {
                 assert!(expected.contains(&served), "{served}");
                 assert!(socket.ending().now_or_never().is_some());
                 let error = counter.route(SECOND).await.unwrap_err().to_string();
-                assert!(error.contains("`save` keeps failing or hangs"), "{error}");
+                assert!(error.contains("`store` keeps failing or hangs"), "{error}");
 
                 database.is_down.set(false);
                 database.hung_shares.set(0);
@@ -196,8 +275,11 @@ async fn a_short_outage_or_a_slow_save_holds_no_request() {
     let script = async |_: &[_], counters: &StatefulShares<_>| {
         database.save_time.set(19 * SECOND);
         assert_eq!(serve(counters, 59).await, 59);
-        database.save_time.set(Duration::ZERO);
-        counters.save_every(SECOND);
+    };
+    database.run(1, script).await;
+
+    let database = Database::saving_every(SECOND);
+    let script = async |_: &[_], counters: &StatefulShares<_>| {
         database.is_down.set(true);
         assert_eq!(serve(counters, 9).await, 9);
         database.is_down.set(false);
@@ -208,7 +290,7 @@ async fn a_short_outage_or_a_slow_save_holds_no_request() {
 
 /// A retry of the job would end the token, and drop the state that cannot be saved.
 #[tokio::test(start_paused = true)]
-async fn a_job_waits_for_an_overdue_save_without_timing_out() {
+async fn a_job_waits_one_interval_for_an_overdue_save_without_timing_out() {
     let database = Database::default();
     let (starts, changes, hangs) = (Cell::new(0), Cell::new(0), Cell::new(false));
     let script = async |_: &[_], counters: &StatefulShares<Cell<u32>>| {
@@ -231,7 +313,7 @@ async fn a_job_waits_for_an_overdue_save_without_timing_out() {
         let outage = async {
             database.is_down.set(true);
             sleep(90 * SECOND).await;
-            assert!((20..=21).contains(&changes.get()), "{changes:?}");
+            assert!((26..=28).contains(&changes.get()), "{changes:?}");
             database.is_down.set(false);
             sleep(20 * SECOND).await;
             assert!(starts.get() == 1 && changes.get() > 35, "{changes:?}");
@@ -306,22 +388,23 @@ const NODES: [Start; 3] = [
 
 /// The periodic save begins after about 10 s, and the stop 3 s later.
 #[tokio::test(start_paused = true)]
-async fn a_stop_gets_its_whole_drain_timeout_after_a_periodic_save_even_if_that_hangs() {
+async fn a_stop_cancels_a_periodic_save_at_once_and_ends_with_its_drain_timeout() {
     for (number, start) in NODES.iter().enumerate() {
         for (periodic, last, value, most) in [
-            (15, 15, 2, 42),
-            (19, 19, 2, 50),
-            (22, 99, 1, 54),
-            (99, 1, 2, 35),
-            (99, 19, 2, 54),
-            (99, 99, 0, 54),
+            (15, 15, 2, 29),
+            (19, 19, 2, 33),
+            (99, 1, 2, 15),
+            (99, 19, 2, 33),
+            (99, 99, 0, 34),
         ] {
             let (database, began) = (Database::default(), Instant::now());
             database.save_time.set(periodic * SECOND);
             let (view, node) = start(13 * SECOND);
-            let (counter, job) = view.with_state(
+            let (counter, job) = view.with_write_behind(
+                10 * SECOND,
                 async |_| Ok(Cell::new(0)),
-                async |_, it| Ok(database.save(0, it.get()).await?),
+                |counter, _| counter.get(),
+                async |value, _| Ok(database.save(0, value).await?),
             );
             let requests = async {
                 for _ in 0..2 {
@@ -336,25 +419,5 @@ async fn a_stop_gets_its_whole_drain_timeout_after_a_periodic_save_even_if_that_
             assert_eq!(database.value.get(), value, "{case}");
             assert!(began.elapsed() < most * SECOND, "{case}");
         }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_handover_cancels_a_hung_save_also_after_a_slow_one_or_without_a_drain_timeout() {
-    for (previous, drain_timeout, most) in [(21, DRAIN, 21), (0, Duration::MAX, 240)] {
-        let database = Database::default();
-        let log = database.run(1, async |manuals, shares| {
-            let counter = shares.get(0).unwrap();
-            for (save_time, wait) in [(previous, 35), (9_999, 15)] {
-                database.save_time.set(save_time * SECOND);
-                guard(counter).await.unwrap().state().update(|it| it + 1);
-                sleep(wait * SECOND).await;
-            }
-            database.save_time.set(Duration::ZERO);
-            let handover = timeout(most * SECOND, manuals[0].hand_over(drain_timeout));
-            assert_eq!(handover.await, Ok(true));
-        });
-        assert_eq!(log.await.count("has cancelled a save"), 1);
-        assert_eq!(database.value.get(), 2);
     }
 }

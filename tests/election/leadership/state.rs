@@ -25,9 +25,18 @@ struct Database {
     failing_loads: Cell<u32>,
     failing_saves: Cell<u32>,
     hangs: Cell<bool>,
+    /// `None`: 10 s.
+    interval: Option<Duration>,
 }
 
 impl Database {
+    fn saving_every(seconds: u32) -> Self {
+        Self {
+            interval: Some(seconds * SECOND),
+            ..Self::default()
+        }
+    }
+
     async fn operate(&self, failures: &Cell<u32>) -> Result<(), &'static str> {
         sleep(SECOND).await;
         if self.hangs.get() {
@@ -45,13 +54,14 @@ impl Database {
 async fn run(database: &Database, script: impl AsyncFnOnce(&ManualLeadership, Counter)) -> Log {
     let (log, _listening) = listen(Level::INFO);
     let manual = ManualLeadership::new();
-    let (counter, job) = manual.leadership().with_state(
+    let (counter, job) = manual.leadership().with_write_behind(
+        database.interval.unwrap_or(10 * SECOND),
         async |_| {
             database.operate(&database.failing_loads).await?;
             Ok(AtomicU32::new(database.value.get()))
         },
-        async |_, counter| {
-            let value = counter.load(Relaxed);
+        |counter, _| counter.load(Relaxed),
+        async |value, _| {
             database.operate(&database.failing_saves).await?;
             database.value.set(value);
             database.saves.borrow_mut().push(value);
@@ -125,23 +135,22 @@ async fn a_load_and_a_save_that_fail_or_panic_are_retried() {
 
 #[tokio::test(start_paused = true)]
 async fn periodic_saves_that_fail_keep_the_state_and_its_token() {
-    let database = Database::default();
+    let database = Database::saving_every(2);
     let log = run(&database, async |manual, counter| {
         let first = guard(&counter).await;
         let token = first.token();
         add_after(first, SECOND).await;
         database.failing_saves.set(20);
-        counter.save_every(2 * SECOND);
-        sleep(57 * SECOND).await;
+        sleep(56 * SECOND).await;
         assert_eq!(*database.saves.borrow(), [1]);
         let second = guard(&counter).await;
         assert_eq!(second.token(), token);
-        // The handover begins during the next periodic save, and lets it finish.
+        // The handover begins during the next periodic save, and cancels it.
         add_after(second, SECOND * 3 / 2).await;
         assert!(manual.hand_over(DRAIN).await);
     })
     .await;
-    assert_eq!(*database.saves.borrow(), [1, 1, 2]);
+    assert_eq!(*database.saves.borrow(), [1, 2]);
     // Five lines are about the panics. The last failure gets a line too, because its cause is new.
     let counts = ["WARN", "refused", "requests and jobs wait"].map(|it| log.count(it));
     assert_eq!(counts, [7, 1, 1], "{:#?}", log.lines());
@@ -162,31 +171,25 @@ async fn a_hanging_load_is_reported_and_does_not_delay_a_handover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hanging_save_is_reported_and_only_a_handover_cancels_it() {
-    let database = Database::default();
-    let log = run(&database, async |manual, counter| {
+async fn a_hanging_save_is_reported_and_repeated_with_a_new_copy() {
+    let database = Database::saving_every(2);
+    let log = run(&database, async |_, counter| {
         add_after(guard(&counter).await, SECOND).await;
         database.hangs.set(true);
-        counter.save_every(SECOND);
         sleep(3 * SECOND).await;
-        // Any further call would succeed, and the first one could then overwrite it.
         database.hangs.set(false);
-        add_after(guard(&counter).await, 40 * SECOND).await;
+        add_after(guard(&counter).await, 17 * SECOND).await;
         assert_eq!(*database.saves.borrow(), [0; 0]);
-        assert!(manual.hand_over(DRAIN).await);
-        sleep(SECOND).await;
+        sleep(3 * SECOND).await;
+        assert_eq!(*database.saves.borrow(), [2]);
     })
     .await;
-    assert_eq!(*database.saves.borrow(), [2]);
-    let texts = [
-        "saving after 10s",
-        "saving after 20s",
-        "saving after 40s",
-        "requests and jobs wait",
-        "the handover has cancelled",
-    ];
-    assert_eq!(texts.map(|it| log.count(it)), [1; 5], "{:#?}", log.lines());
-    assert_eq!(log.count("WARN"), 5, "{:#?}", log.lines());
+    assert_eq!(
+        log.count("`store` has hung for 20.0s"),
+        1,
+        "{:#?}",
+        log.lines()
+    );
 }
 
 /// The longest heartbeat interval lets the lease run lowest between two renewals.
@@ -201,10 +204,12 @@ async fn a_leader_with_a_peer_list_saves_only_when_its_quorum_falls_silent() {
             TinyRaft::new(config.leader_priority(priority)).unwrap()
         });
         let (leadership, saves) = (nodes[0].leadership(), RefCell::new(Vec::new()));
-        let (counter, job) = leadership.with_state(
+        let (counter, job) = leadership.with_write_behind(
+            10 * SECOND,
             async |_| Ok(AtomicU32::new(0)),
-            async |_, counter| {
-                saves.borrow_mut().push(counter.load(Relaxed));
+            |counter, _| counter.load(Relaxed),
+            async |value, _| {
+                saves.borrow_mut().push(value);
                 Ok(())
             },
         );
@@ -257,32 +262,6 @@ async fn a_stalled_request_costs_only_its_own_write() {
     }
 }
 
-/// A periodic save hangs through the first three quarters of the handover.
-#[tokio::test(start_paused = true)]
-async fn the_early_save_counts_its_time_from_the_beginning_of_the_handover() {
-    let (manual, saves) = (ManualLeadership::new(), RefCell::new(Vec::new()));
-    let (counter, job) = manual.leadership().with_state(
-        async |_| Ok(AtomicU32::new(0)),
-        async |_, counter| {
-            let (value, is_first) = (counter.load(Relaxed), saves.borrow().is_empty());
-            sleep(if is_first { DRAIN * 3 / 4 } else { SECOND }).await;
-            saves.borrow_mut().push(value);
-            Ok(())
-        },
-    );
-    counter.save_every(SECOND);
-    let script = async move {
-        manual.grant();
-        let stalled = guard(&counter).await;
-        sleep(SECOND * 3 / 2).await;
-        add_after(guard(&counter).await, Duration::ZERO).await;
-        manual.hand_over(DRAIN).await;
-        drop(stalled);
-    };
-    tokio::join!(job, script);
-    assert_eq!(saves.into_inner(), [0, 1]);
-}
-
 #[tokio::test(start_paused = true)]
 async fn state_that_is_lost_has_a_warning_and_is_never_served_again() {
     for is_planned in [false, true] {
@@ -301,12 +280,10 @@ async fn state_that_is_lost_has_a_warning_and_is_never_served_again() {
         })
         .await;
         let counts = ["dropped without being saved", "WARN"].map(|it| log.count(it));
-        let hangs = log.count("still saving");
-        assert_eq!(hangs > 0, is_planned, "{:#?}", log.lines());
         // After a save that hung, the next state is saved before it serves.
         let holds = log.count("requests and jobs wait");
         assert_eq!(holds, usize::from(is_planned));
-        assert_eq!(counts, [1, 1 + hangs + holds], "{:#?}", log.lines());
+        assert_eq!(counts, [1, 1 + holds], "{:#?}", log.lines());
     }
 }
 
@@ -321,11 +298,13 @@ async fn each_share_has_its_own_state_and_all_of_it_can_be_spawned() {
     let (shares, manual) = ManualLeadership::shares(3);
     let saved = Arc::new(AtomicU32::new(0));
     let own = Arc::clone(&saved);
-    let (counters, job) = shares.with_state(
+    let (counters, job) = shares.with_write_behind(
+        10 * SECOND,
         async |share, _| Ok(AtomicU32::new(100 * share)),
-        async move |_, _, counter| {
+        |_, counter, _| counter.load(Relaxed),
+        async move |_, value, _| {
             sleep(SECOND).await;
-            own.store(counter.load(Relaxed), Relaxed);
+            own.store(value, Relaxed);
             Ok(())
         },
     );
@@ -354,16 +333,18 @@ async fn each_share_has_its_own_state_and_all_of_it_can_be_spawned() {
 
 /// One connection takes a second for each save, so the handover has time for three.
 #[tokio::test(start_paused = true)]
-async fn a_handover_saves_the_used_shares_first_and_counts_the_others_in_one_line() {
+async fn a_handover_saves_the_used_shares_first_and_reports_the_others_in_one_line() {
     let (log, _listening) = listen(Level::INFO);
     let (shares, manual) = ManualLeadership::shares(20);
     let (connection, saves) = (tokio::sync::Mutex::new(()), RefCell::new(Vec::new()));
-    let (counters, job) = shares.with_state(
+    let (counters, job) = shares.with_write_behind(
+        Duration::MAX,
         async |_, _| Ok(AtomicU32::new(0)),
-        async |_, _, counter| {
+        |_, counter, _| counter.load(Relaxed),
+        async |_, value, _| {
             let _connection = connection.lock().await;
             sleep(SECOND).await;
-            saves.borrow_mut().push(counter.load(Relaxed));
+            saves.borrow_mut().push(value);
             Ok(())
         },
     );
@@ -378,7 +359,7 @@ async fn a_handover_saves_the_used_shares_first_and_counts_the_others_in_one_lin
     };
     tokio::join!(job, script);
     assert_eq!(saves.into_inner(), [1, 1, 0]);
-    let counts = ["states=17", "WARN"].map(|it| log.count(it));
+    let counts = ["no request or job had used it", "WARN"].map(|it| log.count(it));
     assert_eq!(counts, [1, 1], "{:#?}", log.lines());
 }
 
@@ -386,29 +367,33 @@ async fn a_handover_saves_the_used_shares_first_and_counts_the_others_in_one_lin
 #[tokio::test(start_paused = true)]
 async fn a_state_counts_as_used_until_a_save_has_begun_after_its_last_guard_and_succeeded() {
     for (guard_millis, failing_saves, losses) in [(1_000, 0, 0), (2_500, 0, 1), (1_000, 1, 1)] {
-        let database = Database::default();
+        let database = Database::saving_every(2);
         database.failing_saves.set(failing_saves);
         let log = run(&database, async |manual, counter| {
-            counter.save_every(2 * SECOND);
             let request = add_after(guard(&counter).await, Duration::from_millis(guard_millis));
             tokio::join!(request, sleep(4 * SECOND));
             manual.revoke();
         })
         .await;
-        let counts = ["are lost", "states=1"].map(|it| log.count(it));
+        let counts = ["are lost", "no request or job had used it"].map(|it| log.count(it));
         assert_eq!(counts, [losses, 1 - losses], "{:#?}", log.lines());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_unused_states_of_a_dropped_job_are_counted() {
+async fn the_unused_states_of_a_dropped_job_have_one_line() {
     let (log, _listening) = listen(Level::INFO);
     let (shares, manual) = ManualLeadership::shares(3);
-    let (_states, job) = shares.with_state(async |_, _| Ok(()), async |_, _, ()| Ok(()));
+    let (_states, job) = shares.with_write_behind(
+        DRAIN,
+        async |_, _| Ok(()),
+        |_, (), _| (),
+        async |_, (), _| Ok(()),
+    );
     for share in &manual {
         share.grant();
     }
     tokio::time::timeout(SECOND, job).await.unwrap_err();
-    let counts = ["states=3", "WARN"].map(|it| log.count(it));
+    let counts = ["no request or job had used it", "WARN"].map(|it| log.count(it));
     assert_eq!(counts, [1, 1], "{:#?}", log.lines());
 }

@@ -1,4 +1,4 @@
-//! The example `routing` as real processes: its counters are saved at handovers, and no acknowledged visit is lost.
+//! The example `routing` as real processes: no acknowledged visit is lost.
 //!
 //! `STREAMRAFT_ROUNDS` sets the number of rolling updates (2 by default).
 
@@ -109,7 +109,7 @@ impl Load {
         *self.endpoints.lock().unwrap() = replicas.iter().map(|it| it.address).collect();
     }
 
-    /// Waits until each customer has been served again, so that their shares have changes that the next handover could lose.
+    /// Waits until each customer has been served again, so that each handover follows a change.
     fn await_all_customers(&self) {
         let seen = self.results.lock().unwrap().len();
         until(|| {
@@ -177,16 +177,7 @@ fn rolling_updates() -> Report {
 
 #[test]
 fn rolling_updates_under_load_lose_no_visit() {
-    // A host that starves a replica for seconds costs it its lease, and with it the unsaved counts. Only such a run is repeated.
-    let has_lost_lease =
-        |it: &String| it.contains("without being saved") && it.contains("the lease");
-    let mut report = rolling_updates();
-    for _ in 0..2 {
-        if report.lost > 0 && report.warnings.iter().any(has_lost_lease) {
-            println!("repeated after {report:#?}");
-            report = rolling_updates();
-        }
-    }
+    let report = rolling_updates();
     println!("{report:#?}");
     assert_eq!(report.lost, 0);
 }
@@ -197,7 +188,7 @@ fn the_example_counts_visits_in_one_place_whichever_replica_is_asked() {
     let directory = folder.join("counts");
     let variables = [("VISITS_DIR", directory.to_str().unwrap())];
     let replicas = [(); 2].map(|()| Example::start(&folder, &variables));
-    // The count falls back if an overloaded host ends a lease in between.
+    // A visit that an overloaded host has failed may still count.
     assert!((0..20).any(|_| replicas[0].next_count(7) + 1 == replicas[1].next_count(7)));
     assert!(directory.is_dir() && !folder.join("orders.visits").exists());
 }

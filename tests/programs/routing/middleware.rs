@@ -44,14 +44,15 @@ impl Server {
         let (shares, mut manual) = ManualLeadership::shares(1);
         let saves = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&saves);
-        let (state, job) = shares.with_state(
+        let (state, job) = shares.with_write_behind(
+            Duration::MAX,
             async |_, _| Ok(()),
-            async move |_, _, ()| {
+            |_, (), _| (),
+            async move |_, (), _| {
                 counter.fetch_add(1, Relaxed);
                 Ok(())
             },
         );
-        state.save_every(Duration::MAX);
         tokio::spawn(job);
         let routes = Router::new()
             .route("/customers/{name}", handler.clone())

@@ -38,7 +38,7 @@ pub(crate) async fn replica() {
     let config = ReplicaConfig::from_env("ORDERS").unwrap();
     let mut replica = Replica::new(config.service(format!("http://{address}"))).unwrap();
     let shares = replica.shares(20).unwrap();
-    let (state, job) = shares.with_state(async |_, _| Ok(()), async |_, _, ()| Ok(()));
+    let (state, job) = shares.with_cache(async |_, _| Ok(()));
     let state = example::Routing::new(state, "name");
     let handler = post(work).layer(middleware::from_fn_with_state(state, example::to_owner));
     let app = axum::Router::new().route("/customers/{name}", handler);

@@ -27,13 +27,14 @@ async fn open(folder: &Folder) -> Storage {
 async fn a_load_fences_out_the_former_owner_of_its_customers_only() {
     let folder = Folder::new();
     let (old, new) = (open(&folder).await, open(&folder).await);
-    let both = counts(&[("alice", 1), ("bob", 1)]);
-    old.save(both, token(1)).await.unwrap();
+    for name in ["alice", "bob"] {
+        assert_eq!(old.add(name.into(), token(1)).await.unwrap(), 1);
+    }
     let loaded = new.load(|it| it == "bob", token(2)).await.unwrap();
     assert_eq!(loaded, counts(&[("bob", 1)]));
 
-    old.save(counts(&[("alice", 2)]), token(1)).await.unwrap();
-    let late = old.save(counts(&[("alice", 9), ("bob", 9)]), token(1));
+    assert_eq!(old.add("alice".into(), token(1)).await.unwrap(), 2);
+    let late = old.add("bob".into(), token(1));
     assert!(late.await.unwrap_err().to_string().contains("outdated"));
     assert!(old.load(|it| it == "bob", token(1)).await.is_err());
     let all = new.load(|_| true, token(3)).await.unwrap();
@@ -44,9 +45,11 @@ async fn a_load_fences_out_the_former_owner_of_its_customers_only() {
 async fn no_customer_name_becomes_a_path() {
     let (folder, long) = (Folder::new(), "x".repeat(5_000));
     let names = ["../out", "a/b", "..", "", "\0\n\"", "A", "a", "ü", &long];
-    let saved = counts(&names.into_iter().zip(1..).collect::<Vec<_>>());
+    let saved = counts(&names.map(|it| (it, 1)));
     let storage = open(&folder).await;
-    storage.save(saved.clone(), token(1)).await.unwrap();
+    for name in names {
+        storage.add(name.into(), token(1)).await.unwrap();
+    }
     assert_eq!(storage.load(|_| true, token(2)).await.unwrap(), saved);
     assert_eq!(fs::read_dir(&*folder).unwrap().count(), 1);
     assert_eq!(fs::read_dir(folder.join("visits")).unwrap().count(), 2);
@@ -58,7 +61,7 @@ async fn a_damaged_file_is_reported_and_not_overwritten() {
     let (storage, file) = (open(&folder).await, folder.join("visits/visits.json"));
     fs::write(&file, "{").unwrap();
     assert!(storage.load(|_| true, token(1)).await.is_err());
-    assert!(storage.save(counts(&[("a", 1)]), token(1)).await.is_err());
+    assert!(storage.add("a".into(), token(1)).await.is_err());
     assert_eq!(fs::read_to_string(file).unwrap(), "{");
 }
 
@@ -68,7 +71,7 @@ async fn waiting_for_another_replica_does_not_block_the_runtime() {
     let storage = open(&folder).await;
     let lock = File::create(folder.join("visits/lock")).unwrap();
     lock.lock().unwrap();
-    let mut save = Box::pin(storage.save(counts(&[("alice", 1)]), token(1)));
+    let mut save = Box::pin(storage.add("alice".into(), token(1)));
     assert!(futures::poll!(&mut save).is_pending());
     lock.unlock().unwrap();
     save.await.unwrap();

@@ -50,7 +50,12 @@ struct Share {
 impl World for Share {
     async fn start(tasks: &mut Tasks) -> Self {
         let (shares, mut manual) = ManualLeadership::shares(1);
-        let (state, job) = shares.with_state(async |_, _| Ok(()), async |_, _, (): &()| Ok(()));
+        let (state, job) = shares.with_write_behind(
+            ms(10_000),
+            async |_, _| Ok(()),
+            |_, (), _| (),
+            async |_, (), _| Ok(()),
+        );
         tasks.spawn(job);
         let manual = Arc::new(manual.remove(0));
         Self {

@@ -4,6 +4,7 @@ mod counters;
 mod middleware;
 mod service;
 mod storage;
+mod visits;
 
 use std::cell::RefCell;
 use std::future::pending;

@@ -11,8 +11,8 @@ mod mistakes;
 mod nobody_fit;
 mod peer_settings;
 mod registers;
-#[path = "../released/4495dd1.rs"]
-mod released_4495dd1;
+#[path = "../released/02ef48e.rs"]
+mod released_02ef48e;
 mod run_chances;
 mod service;
 mod slow_saves;

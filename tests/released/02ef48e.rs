@@ -1,4 +1,4 @@
-//! The main programs of the README and the guide of commit 4495dd1. They take their settings from the test and report to it.
+//! The main programs of the README and the guide of commit 02ef48e. They take their settings from the test and report to it.
 //!
 //! This file changes only by an upgrade step of the changelog. Any other failure means that the library breaks its users.
 
@@ -22,8 +22,7 @@ async fn another_node_ships_the_orders_after_a_crash() -> Result<(), Failure> {
     let network = MemoryNetwork::new();
     let mut leaders = stream::FuturesUnordered::new();
     for id in [1, 2, 3] {
-        let config = Config::with_id(id, [1, 2, 3])?.drain_timeout(Duration::from_secs(20));
-        let node = TinyRaft::new(config)?;
+        let node = TinyRaft::new(Config::with_id(id, [1, 2, 3])?)?;
         let (leadership, report) = (node.leadership(), report.clone());
         let job = leadership.each(async move |term| {
             let mut orders = term.gate(stream::repeat("an order"));

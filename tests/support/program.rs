@@ -114,10 +114,10 @@ pub fn build_example(name: &str, features: &str) -> Command {
     cargo
 }
 
-/// A test's program is `<target>/<profile>/deps/<test>-<hash>`.
+/// A test's program is `<target>/<profile>/build/<package>/<hash>/out/<test>-<hash>`.
 fn profile_directory() -> PathBuf {
     let test = std::env::current_exe().expect("a test has a path");
-    let directory = test.ancestors().nth(2);
+    let directory = test.ancestors().nth(5);
     directory.expect("cargo's layout").to_owned()
 }
 

@@ -96,9 +96,9 @@ impl Repeat {
             words.extend(env::var(size).map(|value| format!("{size}={}", value.trim())));
         }
         words.push("cargo test".into());
-        // <target>/<profile>/deps/<program>-<hash>
+        // <target>/<profile>/build/<package>/<hash>/out/<program>-<hash>
         let path = env::current_exe().ok()?;
-        if path.parent()?.ends_with("release/deps") {
+        if path.ancestors().nth(5)?.ends_with("release") {
             words.push("--release".into());
         }
         let package = env::var("CARGO_PKG_NAME").ok();

@@ -3,6 +3,9 @@
 //! Rows are stored by customer, not by share, so that the number of shares can change. Customer names come from clients, so they
 //! appear only inside the file, and never in a path.
 //!
+//! Only existing rows have a token. So a former owner that resumes after a freeze can still store a new customer's first visit, which
+//! the current owner's cache then lacks until that customer's next one. The guide's fence per share closes that gap.
+//!
 //! Unlike a database, each transaction locks and rewrites the whole table. That is too slow for many customers, and a replica that
 //! freezes during a transaction blocks all other replicas until it resumes or is killed.
 
@@ -45,9 +48,6 @@ impl Storage {
     }
 
     /// Returns the counts of the selected customers, and raises their token, so that a late write by a former owner is rejected.
-    ///
-    /// A customer without a row has no token to raise, so a former owner can still insert that row. This loses no visit, but the
-    /// current owner's cache lacks it until that customer's next one.
     pub(crate) async fn load(
         &self,
         is_selected: impl Fn(&str) -> bool + Send + 'static,

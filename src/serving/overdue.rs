@@ -50,7 +50,7 @@ impl<S> Keeper<S> {
         }
         let _held = Arc::clone(&log.owner().jobs.serving().held_states);
         if holds.send_if_modified(|it| it.record(now())) {
-            log!(warn, log, %token, "requests and jobs wait until the state has been saved, because `store` keeps failing or hangs: repair its database, because a restart loses the unsaved changes. If the database rejects a value, requests wait for good, unless a job removes that value or `store` sets it aside");
+            log!(warn, log, %token, "requests wait until the state has been saved, and each access of a job for one interval, because `store` keeps failing or hangs: repair its database, because a restart loses the unsaved changes. If the database rejects a value, requests wait for good, unless a job removes that value or `store` sets it aside");
         }
         self.slot.overdue.ended().await;
         if holds.send_if_modified(|it| it.end().is_some()) {

@@ -19,6 +19,7 @@ const MAX_SAVE_TIME: Duration = Duration::from_secs(120);
 /// queries and of the last saves of a handover.
 pub(super) struct Turns {
     permits: Semaphore,
+    /// Changes when a save that had a turn succeeds. Any other success says nothing about the eight that hold theirs.
     pub(super) successes: watch::Sender<()>,
 }
 

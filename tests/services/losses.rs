@@ -229,7 +229,7 @@ fn a_crash_loses_little_whether_the_saves_work_or_fail_or_hang() {
         });
         let history = ledger.history();
         assert_eq!(ledger.losses().len(), 1, "{history}");
-        let has_held = history.contains("requests and jobs wait");
+        let has_held = history.contains("until the state has been saved");
         assert_eq!(has_held, saves != Work::Quick, "{saves:?}\n{history}");
     }
 }

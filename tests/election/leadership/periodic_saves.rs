@@ -221,7 +221,7 @@ async fn the_saves_of_shares_are_spread_and_take_turns_but_hung_ones_stop_no_oth
 
         database.save_time.set(Duration::ZERO);
         database.hung_shares.set(8);
-        serve(counters, 25).await;
+        serve(counters, 200).await;
         database.attempts.take();
         serve(counters, 21).await;
         let saved = BTreeSet::from_iter(database.attempts.take().into_iter().map(|it| it.1));
@@ -264,7 +264,7 @@ async fn requests_wait_while_saves_fail_or_hang_and_all_shares_have_one_line() {
             }
         };
         let log = database.run(20, script).await;
-        let counts = [line, "requests and jobs wait"].map(|it| log.count(it));
+        let counts = [line, "until the state has been saved"].map(|it| log.count(it));
         assert_eq!(counts, [2, 2], "{:#?}", log.lines());
     }
 }

@@ -152,7 +152,7 @@ async fn periodic_saves_that_fail_keep_the_state_and_its_token() {
     .await;
     assert_eq!(*database.saves.borrow(), [1, 2]);
     // Five lines are about the panics. The last failure gets a line too, because its cause is new.
-    let counts = ["WARN", "refused", "requests and jobs wait"].map(|it| log.count(it));
+    let counts = ["WARN", "refused", "until the state has been saved"].map(|it| log.count(it));
     assert_eq!(counts, [7, 1, 1], "{:#?}", log.lines());
 }
 
@@ -226,6 +226,39 @@ async fn a_leader_with_a_peer_list_saves_only_when_its_quorum_falls_silent() {
     }
 }
 
+/// Each renewal comes just after the lease has run low. A request keeps its guard, so no save begins in that moment.
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_keeps_running_low_does_not_cancel_every_save() {
+    let mut nodes = [("a", 1), ("b", 0)].map(|(id, priority)| {
+        let config = Config::new(id, ["a", "b"]).unwrap().bootstrap();
+        TinyRaft::new(config.lease_duration(SECOND / 2).leader_priority(priority)).unwrap()
+    });
+    let saves = Cell::new(0);
+    let (counter, job) = nodes[0].leadership().with_write_behind(
+        SECOND,
+        async |_| Ok(AtomicU32::new(0)),
+        |_, _| (),
+        async |(), _| {
+            sleep(SECOND).await;
+            saves.update(|it| it + 1);
+            Ok(())
+        },
+    );
+    let script = async {
+        exchange(&mut nodes, 5 * SECOND).await;
+        let socket = guard(&counter).await;
+        for _ in 0..25 {
+            while counter.route(Duration::ZERO).await.is_ok() {
+                sleep(Duration::from_millis(2)).await;
+            }
+            exchange(&mut nodes, SECOND / 20).await;
+        }
+        assert!(!socket.is_lost() && saves.get() >= 2, "{saves:?}");
+        drop(nodes);
+    };
+    tokio::join!(job, script);
+}
+
 /// Polls the nodes `a` and `b` for this long, and delivers their messages.
 async fn exchange(nodes: &mut [TinyRaft; 2], time: Duration) {
     let end = Instant::now() + time;
@@ -281,7 +314,7 @@ async fn state_that_is_lost_has_a_warning_and_is_never_served_again() {
         .await;
         let counts = ["dropped without being saved", "WARN"].map(|it| log.count(it));
         // After a save that hung, the next state is saved before it serves.
-        let holds = log.count("requests and jobs wait");
+        let holds = log.count("until the state has been saved");
         assert_eq!(holds, usize::from(is_planned));
         assert_eq!(counts, [1, 1 + holds], "{:#?}", log.lines());
     }

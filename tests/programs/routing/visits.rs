@@ -38,6 +38,10 @@ fn cache(shares: Shares, db: Database) -> (StatefulShares<Visits>, impl Future<O
 
 #[rustfmt::skip]
 async fn visit(visits: &StatefulShares<Visits>, db: &Database, name: &str) -> Result<String, Error> {
+    // A name that the database rejects would fail the write, and so cause a reload.
+    if name.len() > 200 || name.contains('\0') {
+        return Err("invalid name".into());
+    }
     let guard = match visits.route(name, Duration::from_secs(5)).await? {
         StateRoute::Here(guard) => guard,
         StateRoute::There(address) => return Ok(format!("forward it to {address}")),

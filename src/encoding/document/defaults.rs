@@ -72,6 +72,7 @@ impl Draft {
             };
             next.extend(groups);
         }
+        let confirmed = proven.len();
         for group in unknown.into_iter().take(MAX_TESTS) {
             let result =
                 caught(|| self.test::<T>(group)).unwrap_or_else(|error| failure(group, &error));
@@ -79,6 +80,12 @@ impl Draft {
                 learned::add(key, result);
             }
             proven.extend(matches!(result, Learned::Matched(_)).then_some(group));
+        }
+        // Each of two fields can be computed from the other, and an older release may drop both.
+        if proven.len() > confirmed.max(1)
+            && caught(|| self.is_unchanged(&self.without::<T>(&proven)?, &proven)) != Ok(true)
+        {
+            proven.truncate(confirmed);
         }
         proven
     }

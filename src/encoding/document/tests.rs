@@ -446,3 +446,33 @@ fn no_truncated_or_altered_document_causes_a_panic() {
         }
     }
 }
+
+#[test]
+fn fields_that_are_computed_from_each_other_are_no_default_fields() {
+    types! {
+        #[serde(from = "Found")] struct Priced { credit: u64, debit: u64, net: u64, gross: u64 }
+        struct Found { credit: u64, debit: u64, net: Option<u64>, gross: Option<u64> }
+    }
+    impl From<Found> for Priced {
+        fn from(found: Found) -> Self {
+            let net = found.net.or(found.gross.map(|it| it / 2)).unwrap_or(0);
+            Self {
+                credit: found.credit,
+                debit: found.debit,
+                net,
+                gross: found.gross.unwrap_or(net * 2),
+            }
+        }
+    }
+    let priced = |net| Priced {
+        credit: 100,
+        debit: 0,
+        net,
+        gross: net * 2,
+    };
+    // The later rounds use what the process has learned.
+    for net in [5, 5, 7] {
+        assert!(read::<Old>(&priced(net)).unwrap_err().contains("`net`"));
+        assert_eq!(read(&priced(0)), Ok(OLD));
+    }
+}

@@ -9,9 +9,8 @@
 )]
 
 use std::cell::RefCell;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use super::run::Run;
 use super::term::Term;
 use crate::leadership::lease::Token;
 use crate::leadership::reports::{Kind, Shared};
@@ -23,34 +22,24 @@ thread_local! {
 }
 
 /// The work of one node in one term.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Job {
     /// The address of the node's `Shared`, which outlives both [`enter`] and the handles that inherit this job.
     node: usize,
     token: Token,
-    run: Weak<Run>,
 }
 
 impl Job {
     /// The innermost job of this node that the calling thread is in.
     fn current(node: &Arc<Shared>) -> Option<Self> {
         let is_own = |job: &&Self| job.node == Arc::as_ptr(node).addr();
-        let found = ENTERED.try_with(|jobs| jobs.borrow().iter().rfind(is_own).cloned());
+        let found = ENTERED.try_with(|jobs| jobs.borrow().iter().rfind(is_own).copied());
         found.ok()?
-    }
-
-    fn has_term(&self) -> bool {
-        self.run.upgrade().is_some_and(|run| !run.terms.are_idle())
     }
 }
 
-/// Runs one poll of a job, or its blocking work. `run` is `None` for work that gets no `Term`.
-pub(super) fn enter<R>(
-    node: &Arc<Shared>,
-    token: Token,
-    run: Option<&Arc<Run>>,
-    work: impl FnOnce() -> R,
-) -> R {
+/// Runs one poll of a job, or its blocking work.
+pub(super) fn enter<R>(node: &Arc<Shared>, token: Token, work: impl FnOnce() -> R) -> R {
     /// Leaves the job even in a panic, which would otherwise bind all later writes of this thread.
     struct Entered;
 
@@ -64,9 +53,8 @@ pub(super) fn enter<R>(
         return work();
     }
     let node = Arc::as_ptr(node).addr();
-    let run = run.map_or_else(Weak::new, Arc::downgrade);
     // Both accesses fail while the thread exits.
-    let _ = ENTERED.try_with(|jobs| jobs.borrow_mut().push(Job { node, token, run }));
+    let _ = ENTERED.try_with(|jobs| jobs.borrow_mut().push(Job { node, token }));
     let _entered = Entered;
     work()
 }
@@ -74,8 +62,8 @@ pub(super) fn enter<R>(
 /// Decides to which term the writes of one handle are bound.
 #[derive(Clone, Debug)]
 pub(crate) enum Fence {
-    /// The term of the job that calls `write`. Outside a job, the term of the job that cloned the handle, while a `Term` of that run
-    /// exists. Without that limit, a worker that a job has started for good could never write again.
+    /// The term of the job that calls `write`. Outside a job, the term of the job that cloned the handle, because a task
+    /// that the job has spawned can outlive that term.
     OfCaller(Option<Job>),
     During(Arc<Shared>, Token),
     Off,
@@ -97,7 +85,7 @@ impl Fence {
     /// The fence of a clone that the calling thread makes now.
     pub(crate) fn inherit(&self, node: &Arc<Shared>) -> Self {
         match self {
-            Self::OfCaller(job) => Self::OfCaller(Job::current(node).or_else(|| job.clone())),
+            Self::OfCaller(job) => Self::OfCaller(Job::current(node).or(*job)),
             Self::During(..) | Self::Off => self.clone(),
         }
     }
@@ -105,10 +93,7 @@ impl Fence {
     /// The only term in which `node` may append a write that the calling thread makes now. `None`: any leader may append it.
     pub(crate) fn token(&self, node: &Arc<Shared>) -> Result<Option<Token>, Refusal> {
         match self {
-            Self::OfCaller(job) => {
-                let inherited = || job.as_ref().filter(|it| it.has_term()).map(|it| it.token);
-                Ok(Job::current(node).map(|it| it.token).or_else(inherited))
-            }
+            Self::OfCaller(job) => Ok(Job::current(node).or(*job).map(|it| it.token)),
             Self::During(owner, token) if Arc::ptr_eq(owner, node) => Ok(Some(*token)),
             // A test runs its job under a `ManualLeadership`, with a state in memory.
             Self::During(owner, token) if matches!(owner.kind, Kind::Manual(..)) => {

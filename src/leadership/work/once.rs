@@ -40,8 +40,8 @@ impl<I: Id> Leadership<I> {
     /// ```
     pub async fn run<F: Future>(&self, make: impl FnOnce(Token) -> F) -> Option<F::Output> {
         let token = self.next_token(|_| true).await?;
-        let mut work = pin!(enter(&self.shared, token, None, || make(token)));
-        let work = poll_fn(|cx| enter(&self.shared, token, None, || work.as_mut().poll(cx)));
+        let mut work = pin!(enter(&self.shared, token, || make(token)));
+        let work = poll_fn(|cx| enter(&self.shared, token, || work.as_mut().poll(cx)));
         self.until_lost(token, work).await
     }
 }

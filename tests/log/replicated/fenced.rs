@@ -135,7 +135,7 @@ async fn the_table_of_the_reference_says_which_writes_of_a_job_are_bound() {
                 .now_or_never();
             made.flatten().unwrap()
         }),
-        ("a clone without a term", false, |bank, _| {
+        ("a clone without a term", true, |bank, _| {
             later(bank.clone(), None)
         }),
         ("a shared handle", false, |bank, term| {

@@ -125,6 +125,9 @@ impl Verdict {
     /// The leader judges nobody, because it runs 0.1.14 or its comparisons are disabled.
     pub(super) const NEVER: Self = Self(0);
 
+    /// A member ignores a verdict against it that names a lower hash, because a leader of 0.2 counts failed digests as votes for 0.
+    pub(super) const MIN_HASH: u64 = 0b1000;
+
     const FINDING: u64 = 0b011;
     const BINDS: u64 = 0b100;
     const HASH: u64 = !0b111;
@@ -182,10 +185,12 @@ impl History {
         );
         if has_majority && verdict.shared_with(digest).is_some() {
             self.standing = Standing::Trusted;
-            // Replicas that all fail to encode their states agree on 0.
+            // The failed digests of release 0.2 would confirm a state that has lost everything.
             if digest.complete != 0 {
                 self.advance(digest.checkpoint());
             }
+        } else if verdict.0 < Verdict::MIN_HASH {
+            // The other members have abstained.
         } else if has_majority && binds && !awaits_rules {
             // This node serves again only when a majority agrees, so its replay needs no check. That lets it take the majority's release.
             (self.standing, self.checkpoint) = (Standing::Outvoted, None);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -16,6 +16,9 @@ use super::session::Sessions;
 use crate::diagnostics::fault_log::FaultLog;
 use crate::types::id::Id;
 
+/// How long a node waits before it repeats a digest that has failed.
+const RETRY: Duration = Duration::from_secs(5);
+
 /// Shared by a node and its clients. A change wakes nobody: the node looks at each heartbeat, and before it takes requests.
 #[derive(Debug, Default)]
 pub(super) struct SharedRules {
@@ -27,6 +30,8 @@ pub(super) struct SharedRules {
     skips_digests: AtomicBool,
     is_doubted: AtomicBool,
     digest: watch::Sender<Option<Digest>>,
+    /// The entry whose digest has failed, or 0.
+    failed: AtomicU64,
     /// The states that were too deeply nested for a digest. The channel only serves as a cell.
     #[cfg(feature = "serde")]
     too_deep: watch::Sender<FaultLog>,
@@ -86,6 +91,12 @@ impl<I: Id> Client<I> {
         self.rules.digest.send_replace(Some(digest));
     }
 
+    /// Reports that the digest for the entry at `index` has failed. The node asks for it again, and meanwhile is not compared.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn abstain(&self, index: u64) {
+        self.rules.failed.store(index, SeqCst);
+    }
+
     /// Whether the comparisons doubt this node's state.
     #[cfg(feature = "replicated")]
     pub(crate) fn is_doubted(&self) -> bool {
@@ -107,6 +118,8 @@ pub(super) struct Surveyor<I> {
     newest: u32,
     /// The entry for which the state machine was asked for a digest, or 0 while the leader wants none.
     requested: u64,
+    /// When to repeat that request, whose digest has failed.
+    retry_at: Option<Instant>,
     pub(super) history: History,
     /// This run has been judged. Until then, its standing can be that of another release.
     is_judged: bool,
@@ -122,6 +135,7 @@ impl<I: Id> Surveyor<I> {
             shared,
             newest,
             requested: 0,
+            retry_at: None,
             history: History::default(),
             is_judged: false,
         }
@@ -153,6 +167,7 @@ impl<I: Id> Surveyor<I> {
             in_force: self.shared.in_force.load(SeqCst),
             compares: !self.shared.skips_digests.load(SeqCst),
             digest: digest.as_ref(),
+            failed: self.shared.failed.load(SeqCst),
         };
         let must_wait = self.survey.update(now, log, &machine);
         let (index, verdict) = (self.survey.compared(), self.survey.verdict());
@@ -169,6 +184,14 @@ impl<I: Id> Surveyor<I> {
         let is_doubted = self.history.standing != Standing::Trusted;
         if self.shared.is_doubted.load(SeqCst) != is_doubted {
             self.shared.is_doubted.store(is_doubted, SeqCst);
+        }
+        // An idle cluster compares the same entry again and again, so no new request would come.
+        if machine.failed != 0 && *self.retry_at.get_or_insert(now + RETRY) <= now {
+            self.shared.failed.store(0, SeqCst);
+            self.retry_at = None;
+            if machine.failed == self.requested {
+                self.requested = 0;
+            }
         }
         if let Some(feeder) = feeder
             && machine.compares

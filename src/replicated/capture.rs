@@ -1,6 +1,7 @@
 //! Takes the state as it is now for a snapshot, a digest or a backup, so that the rest of that work does not delay commands.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::sync_channel;
 
 use super::StateMachine;
 use crate::runtime::blocking;
@@ -61,7 +62,7 @@ impl<R: Send + 'static> Capture<R> {
         (self.work)()
     }
 
-    /// Finishes the work, on another thread unless it is short.
+    /// Finishes the work, on another thread unless it is short, or the system refuses to start one.
     ///
     /// That thread keeps the usual priority, because the log grows until the snapshot is stored. At nice 5, the longest write was 30%
     /// shorter. But beside four busy processes, a snapshot of 100 MB took 2.7 times as long, and the directory doubled to 1.6 GB, which
@@ -70,11 +71,16 @@ impl<R: Send + 'static> Capture<R> {
         if !self.is_slow {
             return self.finish_blocking();
         }
-        match blocking::run("state-encode", self.work) {
-            Ok(answer) => (answer.await)
-                .unwrap_or_else(|_| Finished::failed("its thread has panicked".to_owned())),
-            Err(error) => Finished::failed(format!("cannot start a thread: {error}")),
-        }
+        // A thread that fails to start drops its closure, so the work follows once the thread runs.
+        let (give, take) = sync_channel::<Self>(1);
+        let thread = move || take.recv().map(Self::finish_blocking);
+        let Ok(answer) = blocking::run("state-encode", thread) else {
+            return self.finish_blocking();
+        };
+        // The thread waits for this message.
+        let _ = give.send(self);
+        let finished = answer.await.ok().and_then(Result::ok);
+        finished.unwrap_or_else(|| Finished::failed("its thread has panicked".to_owned()))
     }
 }
 

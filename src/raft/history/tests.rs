@@ -45,11 +45,13 @@ fn a_verdict_decides_the_standing_and_the_checkpoint() {
 }
 
 #[test]
-fn an_older_comparison_an_unencodable_state_and_an_older_leader_leave_the_checkpoint() {
+fn an_older_comparison_a_majority_of_failed_digests_and_an_older_leader_leave_the_checkpoint() {
     let checkpoint = Some(digest().checkpoint());
     for (digest, verdict) in [
         (Digest::exact(8, OTHER), Verdict::new(Majority, OTHER, true)),
         (Digest::exact(10, 0), Verdict::new(Majority, 0, true)),
+        (Digest::exact(10, OTHER), Verdict::new(Majority, 0, true)),
+        (Digest::exact(10, OTHER), Verdict::new(Split, 0, true)),
         (Digest::exact(10, OTHER), Verdict::default()),
     ] {
         let standing = Trusted;

@@ -36,6 +36,8 @@ pub(in crate::raft) struct MachineView<'a> {
     pub(in crate::raft) in_force: u32,
     pub(in crate::raft) compares: bool,
     pub(in crate::raft) digest: Option<&'a Digest>,
+    /// The entry whose digest has failed, or 0.
+    pub(in crate::raft) failed: u64,
 }
 
 impl MachineView<'_> {

@@ -76,9 +76,10 @@ impl<I: Id> Digests<I> {
             {
                 tracing::warn!(entry = *index, "the state cannot be compared: {reason}");
             }
-            if *index == self.newest {
-                // Replicas that all fail to encode their states agree on 0.
-                (self.client).report_digest(result.unwrap_or(Digest::exact(*index, 0)));
+            match result {
+                _ if *index != self.newest => {}
+                Ok(digest) => self.client.report_digest(digest),
+                Err(_) => self.client.abstain(*index),
             }
             false
         });

@@ -1,14 +1,20 @@
 //! A restart or a new release never changes what was acknowledged.
 
+mod abstentions;
 mod commands;
 mod false_refusals;
 mod stops;
 mod verdicts;
 
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::StreamExt;
 use serde::{Deserialize, Serialize};
-use streamraft::ReplicaConfig;
-use streamraft::raft::{LogLimits, LogStore, Raft, SavedCommit};
+use streamraft::raft::{LogLimits, LogStore, Raft, RaftMessage, SavedCommit};
 use streamraft::replicated::{Replicated, ReplicatedHandle, RequestError, StateMachine};
+use streamraft::{MsgRouter, ReplicaConfig};
 use support::folder::Folder;
 use support::traces::listen;
 use tokio::sync::oneshot;
@@ -50,6 +56,36 @@ async fn order<T: StateMachine<Command = u64>>(group: &mut Group, handle: &Repli
         group.until(handle.write(amount)).await.unwrap();
     }
     group.run(ms(100)).await;
+}
+
+/// Runs the nodes, and lets `alter` change each message. It also gets the sender and the receiver.
+async fn run_with(
+    group: &mut Group,
+    time: Duration,
+    mut alter: impl FnMut([u64; 2], &mut RaftMessage<u64>),
+) {
+    let running = poll_fn(|cx| {
+        loop {
+            let mut letters = Vec::new();
+            for (from, node) in &mut group.nodes {
+                while let Poll::Ready(output) = node.poll_next_unpin(cx) {
+                    if let MsgRouter::ToNode(to, message) = output.unwrap().unwrap() {
+                        letters.push((*from, to, message));
+                    }
+                }
+            }
+            if letters.is_empty() {
+                return Poll::<()>::Pending;
+            }
+            for (from, to, mut message) in letters {
+                alter([from, to], &mut message);
+                if let Some(node) = group.nodes.get_mut(&to) {
+                    node.on_receive(from, message);
+                }
+            }
+        }
+    });
+    tokio::time::timeout(time, running).await.unwrap_err();
 }
 
 fn crash(group: &mut Group, id: u64) -> Troubled {

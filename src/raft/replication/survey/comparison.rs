@@ -72,7 +72,10 @@ impl<I: Id> Comparison<I> {
 
     /// Keeps the hash that a member has reported, if it belongs to the chosen entry.
     pub(super) fn insert(&mut self, id: &I, digest: Option<(u64, u64)>) {
-        if let Some((_, hash)) = digest.filter(|it| it.0 == self.index && self.has_offered) {
+        let is_due = |it: &(u64, u64)| it.0 == self.index && self.has_offered;
+        // Release 0.2 reports a failed digest as 0, which is also the hash of an empty state.
+        let is_empty = self.own.as_ref().is_some_and(|it| it.fingerprint == 0);
+        if let Some((_, hash)) = digest.filter(|it| is_due(it) && (it.1 != 0 || is_empty)) {
             self.digests.insert(id.clone(), hash);
         }
     }
@@ -85,7 +88,8 @@ impl<I: Id> Comparison<I> {
         }
         self.own = machine.digest.filter(|it| it.index == self.index).cloned();
         (self.digests).extend(self.own.as_ref().map(|it| (me.clone(), it.fingerprint)));
-        if self.own.is_some() || !machine.compares {
+        let has_failed = machine.failed == self.index && self.index != 0;
+        if self.own.is_some() || has_failed || !machine.compares {
             let took = now.saturating_duration_since(self.began);
             self.next = now.checked_add(took.saturating_mul(PAUSES).max(PAUSE));
             if took <= self.patience / 4 {
@@ -157,8 +161,10 @@ impl<I: Id> Comparison<I> {
             (Some(hash), Some(majority)) if self.normalized(*hash) == majority => {
                 (Finding::Majority, *hash)
             }
-            (Some(_), Some(majority)) => (Finding::Majority, majority),
-            (Some(_), None) if self.is_split => (Finding::Split, own.complete),
+            (Some(_), Some(majority)) => (Finding::Majority, majority.max(Verdict::MIN_HASH)),
+            (Some(_), None) if self.is_split => {
+                (Finding::Split, own.complete.max(Verdict::MIN_HASH))
+            }
             _ => (Finding::Pending, own.complete),
         };
         Verdict::new(finding, hash, !self.is_mixed)
@@ -241,6 +247,7 @@ mod tests {
                     in_force: 0,
                     compares: true,
                     digest: Some(&digest),
+                    failed: 0,
                 };
                 comparison.watch(start + took, &1_u64, &machine);
             }

@@ -29,6 +29,7 @@ mod leader_finder;
 mod limits;
 mod message;
 mod node;
+mod note;
 mod pace;
 mod pending;
 pub(crate) mod relay;

@@ -16,7 +16,9 @@
 )]
 
 mod candidates;
+mod columns;
 mod defaults;
+mod denied;
 pub(crate) mod difference;
 mod explain;
 mod learned;
@@ -38,6 +40,8 @@ use crate::encoding::digest::{MAX_LEVELS, Mode};
 use difference::{MAX_KEY, summary};
 use notes::Notes;
 use records::{Cursor, MAX_DEPTH};
+#[cfg(feature = "replicated")]
+pub(crate) use specimen::FieldHash;
 #[cfg(any(test, feature = "replicated"))]
 pub(crate) use specimen::Specimen;
 
@@ -142,9 +146,13 @@ pub(crate) fn decode<T: Serialize + DeserializeOwned>(document: &[u8]) -> Result
     if document.len() > MAX_DEPTH {
         records::depth(&mut Cursor::new(document), 1, MAX_DEPTH)?;
     }
-    let value = from_bytes::<T>(document)?;
-    check_fields(document, &value)?;
-    Ok(value)
+    match from_bytes::<T>(document) {
+        Ok(value) => check_fields(document, &value).map(|()| value),
+        Err(error) => {
+            let (value, rest) = denied::decode(document, error)?;
+            check_fields(&rest, &value).map(|()| value)
+        }
+    }
 }
 
 /// Checks that `value` has lost nothing but default fields of the document that it was decoded from.

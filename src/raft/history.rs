@@ -5,66 +5,62 @@
 //! - After a restart, the replay must reach the node's [`Checkpoint`].
 //! - While it runs, the node's [`Digest`] must match the leader's [`Verdict`].
 
+mod fields;
+
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
+
+#[cfg(any(test, feature = "replicated"))]
+pub(crate) use fields::Field;
+pub(crate) use fields::Fields;
 
 /// The hashes of a state after the entry at `index`.
 ///
-/// Equal states can have different hashes, because the fingerprint leaves out the fields that hold their defaults. A default can depend
-/// on the release, on the date, and on the order of a hash set.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// A *thorough* digest knows which fields hold their defaults. That costs a decode of the state per field, so a node makes one only
+/// after the complete hashes have differed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Digest {
     pub(crate) index: u64,
-    /// Equal in two releases even if only one of them knows a new field.
-    pub(crate) fingerprint: u64,
-    /// Leaves nothing out, so it is always equal within one release.
+    /// Equal for equal states of one release.
     pub(crate) complete: u64,
-    /// The other hashes that an equal state can have elsewhere.
-    pub(crate) variants: Vec<u64>,
+    /// Of a thorough digest: the hash without the fields that hold their defaults, for release 0.2, which knows no `fields`.
+    pub(crate) fingerprint: Option<u64>,
+    pub(crate) fields: Fields,
+    /// Identifies the program that has made the digest, or 0.
+    pub(crate) executable: u64,
 }
 
 impl Digest {
     /// The digest of a state that has only one hash.
-    #[cfg(any(test, feature = "serde"))]
     pub(crate) fn exact(index: u64, hash: u64) -> Self {
         Self {
             index,
-            fingerprint: hash,
             complete: hash,
-            variants: Vec::new(),
+            fingerprint: Some(hash),
+            ..Self::default()
         }
     }
 
-    /// All hashes that an equal state can have, beginning with the fingerprint.
-    pub(super) fn hashes(&self) -> impl Iterator<Item = u64> {
-        let variants = self.variants.iter().copied();
-        [self.fingerprint, self.complete]
-            .into_iter()
-            .chain(variants)
+    pub(super) fn is_thorough(&self) -> bool {
+        self.fingerprint.is_some()
     }
 
-    /// Whether this is the state of the checkpoint.
-    #[cfg(feature = "replicated")]
-    pub(crate) fn reaches(&self, checkpoint: Checkpoint) -> bool {
-        (self.hashes()).any(|it| it == checkpoint.fingerprint || it == checkpoint.complete)
+    fn hashes(&self) -> impl Iterator<Item = u64> {
+        self.fingerprint.into_iter().chain([self.complete])
     }
 
-    pub(crate) fn checkpoint(&self) -> Checkpoint {
-        Checkpoint {
-            index: self.index,
-            fingerprint: self.fingerprint,
-            complete: self.complete,
+    /// Whether the states are equal, apart from the fields that only one of their releases has.
+    pub(crate) fn agrees_with(&self, other: &Self) -> bool {
+        if self.fields.is_empty() || other.fields.is_empty() {
+            return self.hashes().any(|own| other.hashes().any(|it| it == own));
         }
+        self.complete == other.complete || self.fields.explain_difference(&other.fields)
     }
 }
 
-/// The stored part of a [`Digest`] that a majority has shared, or that the node had when it stopped.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Checkpoint {
-    pub(crate) index: u64,
-    pub(crate) fingerprint: u64,
-    pub(crate) complete: u64,
-}
+/// A [`Digest`] that a majority has shared, or that the node had when it stopped.
+pub(crate) type Checkpoint = Arc<Digest>;
 
 /// Names a checkpoint for an operator: `INDEX-HASH`. The hash that a replay arrives at is not part of the name, because it changes at
 /// each start if `apply` reads the clock.
@@ -75,8 +71,8 @@ pub(crate) struct Checkpoint {
 )]
 pub(crate) struct Mismatch(u64, u64);
 
-impl From<Checkpoint> for Mismatch {
-    fn from(checkpoint: Checkpoint) -> Self {
+impl From<&Digest> for Mismatch {
+    fn from(checkpoint: &Digest) -> Self {
         Self(checkpoint.index, checkpoint.complete)
     }
 }
@@ -160,7 +156,7 @@ pub(crate) enum Standing {
 }
 
 /// The checkpoint and the standing, which persist across restarts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct History {
     pub(crate) checkpoint: Option<Checkpoint>,
     pub(crate) standing: Standing,
@@ -168,17 +164,16 @@ pub(crate) struct History {
 
 impl History {
     /// Keeps the later checkpoint.
-    pub(super) fn advance(&mut self, checkpoint: Checkpoint) {
-        if self
-            .checkpoint
-            .is_none_or(|it| it.index <= checkpoint.index)
-        {
-            self.checkpoint = Some(checkpoint);
+    pub(super) fn advance(&mut self, checkpoint: &Checkpoint) {
+        let is_older =
+            |it: &Checkpoint| it.index <= checkpoint.index && !Arc::ptr_eq(it, checkpoint);
+        if self.checkpoint.as_ref().is_none_or(is_older) {
+            self.checkpoint = Some(Arc::clone(checkpoint));
         }
     }
 
     /// Takes in a verdict on this node's digest. `awaits_rules`: this release has newer rules than the active ones.
-    pub(super) fn judge(&mut self, digest: &Digest, verdict: Verdict, awaits_rules: bool) {
+    pub(super) fn judge(&mut self, digest: &Arc<Digest>, verdict: Verdict, awaits_rules: bool) {
         let (has_majority, binds) = (
             verdict.is(Finding::Majority),
             verdict.0 & Verdict::BINDS != 0,
@@ -187,7 +182,7 @@ impl History {
             self.standing = Standing::Trusted;
             // The failed digests of release 0.2 would confirm a state that has lost everything.
             if digest.complete != 0 {
-                self.advance(digest.checkpoint());
+                self.advance(digest);
             }
         } else if verdict.0 < Verdict::MIN_HASH {
             // The other members have abstained.

@@ -29,7 +29,9 @@ pub(super) struct SharedRules {
     cluster_id: AtomicU32,
     skips_digests: AtomicBool,
     is_doubted: AtomicBool,
-    digest: watch::Sender<Option<Digest>>,
+    /// The requested digest must be thorough.
+    is_thorough: AtomicBool,
+    digest: watch::Sender<Option<Arc<Digest>>>,
     /// The entry whose digest has failed, or 0.
     failed: AtomicU64,
     /// The states that were too deeply nested for a digest. The channel only serves as a cell.
@@ -88,7 +90,13 @@ impl<I: Id> Client<I> {
 
     #[cfg(feature = "serde")]
     pub(crate) fn report_digest(&self, digest: Digest) {
-        self.rules.digest.send_replace(Some(digest));
+        self.rules.digest.send_replace(Some(Arc::new(digest)));
+    }
+
+    /// Whether the requested digest must be thorough.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn wants_thorough_digest(&self) -> bool {
+        self.rules.is_thorough.load(SeqCst)
     }
 
     /// Reports that the digest for the entry at `index` has failed. The node asks for it again, and meanwhile is not compared.
@@ -116,6 +124,8 @@ pub(super) struct Surveyor<I> {
     pub(super) survey: Survey<I>,
     shared: Arc<SharedRules>,
     newest: u32,
+    /// The state machine is that of a typed state.
+    pub(super) is_typed: bool,
     /// The entry for which the state machine was asked for a digest, or 0 while the leader wants none.
     requested: u64,
     /// When to repeat that request, whose digest has failed.
@@ -134,6 +144,7 @@ impl<I: Id> Surveyor<I> {
             survey: Survey::new(),
             shared,
             newest,
+            is_typed: false,
             requested: 0,
             retry_at: None,
             history: History::default(),
@@ -166,12 +177,13 @@ impl<I: Id> Surveyor<I> {
             },
             in_force: self.shared.in_force.load(SeqCst),
             compares: !self.shared.skips_digests.load(SeqCst),
+            is_typed: self.is_typed,
             digest: digest.as_ref(),
             failed: self.shared.failed.load(SeqCst),
         };
         let must_wait = self.survey.update(now, log, &machine);
         let (index, verdict) = (self.survey.compared(), self.survey.verdict());
-        if let Some(digest) = machine.digest.filter(|it| it.index == index) {
+        if let Some(digest) = machine.digest.filter(|it| self.survey.has_judged(it)) {
             let awaits_rules = machine.newest > machine.in_force;
             self.history.judge(digest, verdict, awaits_rules);
             self.is_judged |= verdict.is(Finding::Majority) || verdict.is(Finding::Split);
@@ -193,11 +205,16 @@ impl<I: Id> Surveyor<I> {
                 self.requested = 0;
             }
         }
+        let is_thorough = self.is_typed && self.survey.is_thorough();
+        if is_thorough && !self.shared.is_thorough.load(SeqCst) {
+            self.requested = 0;
+        }
         if let Some(feeder) = feeder
             && machine.compares
             && std::mem::replace(&mut self.requested, index) != index
             && index != 0
         {
+            self.shared.is_thorough.store(is_thorough, SeqCst);
             feeder.compare_at(index);
         }
         must_wait

@@ -129,7 +129,7 @@ pub trait LogStore<I = NodeId> {
 }
 
 /// A committed entry, with the identity of the log that holds it. A node ignores a value that does not match its log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[doc(hidden)]
 #[non_exhaustive]

@@ -5,14 +5,14 @@ use std::ops::Range;
 use serde::de::DeserializeOwned;
 
 use super::difference::summary;
-use super::notes::{IS_FIELD, IS_UNORDERED};
-use super::records::{for_each_field, splice};
+use super::notes::{IS_FIELD, IS_FLATTENED, IS_UNORDERED};
+use super::records::{for_each_field, remove, splice};
 use super::table::Table;
 use super::{Draft, from_bytes};
 use crate::encoding::digest::{Mode, fast_hash};
 
 /// A default field's value is at most this long. Longer ones are not worth a test.
-const MAX_LEN: usize = 1_024;
+pub(super) const MAX_LEN: usize = 1_024;
 
 /// If the values at a place differ, and it has at most this many ids, each id is tested by itself. They can be the variants of a
 /// tagged enum, of which only one has gained the field.
@@ -72,21 +72,20 @@ pub(super) fn mark(value: &[u8], is_unordered: bool) -> u64 {
     summary(value).unwrap_or_default()
 }
 
-/// The declared fields of a document, sorted by place, kind and id. Where kinds are ignored, they are 0. With `ignores_order`, values
-/// are the same even if their elements are in different orders.
-pub(super) fn cells(draft: &Draft, ignores_order: bool) -> Result<Vec<Cell<'_>>, String> {
+/// The declared fields of a document, sorted by place, kind and id. Where kinds are ignored, they are 0.
+pub(super) fn cells(draft: &Draft) -> Result<Vec<Cell<'_>>, String> {
     let (mut cells, notes) = (Table::default(), &draft.notes);
-    // The fingerprint must ignore kinds and notes of order, as in every release.
+    // The fingerprint must ignore kinds, flattened fields and notes of order, as in every release.
     let is_strict = draft.mode == Mode::Strict;
     let mut has_kinds = is_strict;
     for_each_field(&draft.body, &notes.names, |field| {
-        if !field.is_declared {
+        if !(field.is_declared || is_strict && notes.has(field, IS_FLATTENED)) {
             return;
         }
         has_kinds &= cells.rows.len() < MAX_CELLS;
         let kind = if has_kinds { notes.kind(field) } else { 0 };
         let value = Some(field.value).filter(|value| value.len() <= MAX_LEN);
-        let is_unordered = ignores_order || is_strict && notes.has(field, IS_UNORDERED);
+        let is_unordered = is_strict && notes.has(field, IS_UNORDERED);
         let key = (field.hash, field.parent, field.siblings, kind);
         let cell = cells.get_or_add(key, || Cell {
             name: field.name,
@@ -168,7 +167,18 @@ impl Draft {
         &self,
         groups: &[&Group<'_, '_>],
     ) -> Result<T, String> {
-        let keys = groups.iter().flat_map(|group| group.keys()).collect();
-        from_bytes(&splice(&self.body, keys, HIDDEN_NAME))
+        let keys = || groups.iter().flat_map(|group| group.keys());
+        match from_bytes(&splice(&self.body, keys().collect(), HIDDEN_NAME)) {
+            // Removing the fields needs a walk over the whole document, so it is only for types with `deny_unknown_fields`.
+            Err(error) if self.mode == Mode::Strict && rejects_hidden_name(&error) => {
+                from_bytes(&remove(&self.body, keys().map(|it| it.start).collect())?)
+            }
+            decoded => decoded,
+        }
     }
+}
+
+/// Serde's errors are only text, so this reads their wording. After a rewording, fewer fields would pass for defaults.
+fn rejects_hidden_name(error: &str) -> bool {
+    error.starts_with("unknown field `_`") || error.starts_with("data did not match any variant")
 }

@@ -23,7 +23,7 @@ impl Draft {
     pub(super) fn default_ids<T: Serialize + DeserializeOwned + 'static>(
         &self,
     ) -> Result<Vec<u64>, String> {
-        let cells = candidates::cells(self, false)?;
+        let cells = candidates::cells(self)?;
         let mut groups = candidates::groups(&cells);
         groups.retain(Group::can_hide);
         let mut defaults = BTreeMap::new();
@@ -159,8 +159,7 @@ impl Draft {
 fn failure(group: &Group<'_, '_>, error: &str) -> Learned {
     let name = group.cells.first().map(|it| it.name).unwrap_or_default();
     let is_missing = error == format!("missing field `{}`", String::from_utf8_lossy(name));
-    let is_refused = error.starts_with("unknown field `_`")
-        || error.starts_with("data did not match any variant");
+    let is_refused = error.starts_with("data did not match any variant");
     if is_missing || is_refused || error == PANICKED {
         return Learned::NoDefault;
     }

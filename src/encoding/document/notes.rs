@@ -1,5 +1,7 @@
 //! The facts about a value that serde reveals while it is encoded, and that its bytes do not show.
 
+use std::collections::BTreeSet;
+
 use super::records::{Field, hash};
 use super::table::Table;
 
@@ -13,16 +15,21 @@ pub(super) const IS_FIELD: u16 = 1 << 15;
 /// The order of the parts of the entry's value means nothing, because it has no list or ordered map with several elements.
 pub(super) const IS_UNORDERED: u16 = 1 << 14;
 
+/// The entry is a field of a struct that uses `flatten`, or is flattened. Serde does not declare its name.
+pub(super) const IS_FLATTENED: u16 = 1 << 13;
+
 /// Some bits of the entry's digest. They locate a value that comes back with the same bytes, but as another type.
-pub(super) const DIGEST: u16 = IS_UNORDERED - 1;
+pub(super) const DIGEST: u16 = IS_FLATTENED - 1;
 
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     pub(super) names: Names<'static>,
     /// For each map, a hash of its Rust type, its variant or tag, and its declared fields. Maps of one *kind* have the same defaults.
     pub(super) kinds: Vec<u32>,
-    /// For each entry of a map, [`IS_FIELD`], [`IS_UNORDERED`] and [`DIGEST`].
+    /// For each entry of a map, [`IS_FIELD`], [`IS_UNORDERED`], [`IS_FLATTENED`] and [`DIGEST`].
     pub(super) entries: Vec<u16>,
+    /// The [`hash`] of each name that `skip_serializing_if` has left out, if those are wanted.
+    pub(super) skipped: Option<BTreeSet<u64>>,
 }
 
 impl Notes {

@@ -289,6 +289,42 @@ pub(super) fn splice(bytes: &[u8], mut ranges: Vec<Range<usize>>, with: &[u8]) -
     spliced
 }
 
+/// Removes the entries of maps that begin at these offsets.
+pub(super) fn remove(bytes: &[u8], mut starts: Vec<usize>) -> Result<Vec<u8>, String> {
+    starts.sort_unstable();
+    let (mut cursor, mut kept) = (Cursor::new(bytes), Vec::with_capacity(bytes.len()));
+    copy(&mut cursor, &starts, &mut kept, 0).ok_or(MALFORMED)?;
+    kept.extend_from_slice(bytes.get(cursor.at..).unwrap_or_default());
+    Ok(kept)
+}
+
+/// Copies one value without the entries at `starts`.
+fn copy(from: &mut Cursor<'_>, starts: &[usize], to: &mut Vec<u8>, depth: usize) -> Option<()> {
+    let (start, header) = (from.at, to.len());
+    let token = from.next().filter(|_| depth <= MAX_DEPTH)?;
+    to.extend_from_slice(from.bytes.get(start..from.at)?);
+    let header = header..to.len();
+    match token {
+        Token::Text(_) | Token::Scalar(..) => Some(()),
+        Token::Array(len) => (0..len).try_for_each(|_| copy(from, starts, to, depth + 1)),
+        Token::Map(len) => (0..len).try_for_each(|_| {
+            let (is_removed, before) = (starts.binary_search(&from.at).is_ok(), to.len());
+            (0..2).try_for_each(|_| copy(from, starts, to, depth + 1))?;
+            if is_removed {
+                to.truncate(before);
+                // Each form of a header ends with the count, in big-endian order.
+                for byte in to.get_mut(header.clone())?.iter_mut().rev() {
+                    *byte = byte.wrapping_sub(1);
+                    if *byte != u8::MAX {
+                        break;
+                    }
+                }
+            }
+            Some(())
+        }),
+    }
+}
+
 /// A digest that ignores the order of elements and entries, and the declared fields that are empty. All releases must compute the same one.
 pub(super) fn fingerprint(bytes: &[u8], names: &Names<'_>) -> Result<u64, String> {
     Ok(digest(&mut Cursor::new(bytes), names, 0).ok_or(MALFORMED)?)
@@ -299,9 +335,7 @@ fn digest(cursor: &mut Cursor<'_>, names: &Names<'_>, depth: usize) -> Option<u6
     let next = |cursor: &mut Cursor<'_>| digest(cursor, names, depth + 1);
     Some(match cursor.next().filter(|_| depth <= MAX_DEPTH)? {
         Token::Text(text) => hash(text),
-        Token::Scalar(Marker::Null | Marker::False | Marker::FixPos(0), _) => 0,
-        Token::Scalar(Marker::F32 | Marker::F64, bits) => float_digest(bits),
-        Token::Scalar(marker, content) => pair(marker.to_u8().into(), hash(content)),
+        Token::Scalar(marker, content) => scalar_digest(marker, content),
         Token::Array(len) => {
             (0..len).try_fold(0, |sum, _| Some(pair(1, next(cursor)?).wrapping_add(sum)))?
         }
@@ -317,6 +351,15 @@ fn digest(cursor: &mut Cursor<'_>, names: &Names<'_>, depth: usize) -> Option<u6
             filled.wrapping_add(if is_struct { 0 } else { empty })
         }
     })
+}
+
+#[inline]
+pub(super) fn scalar_digest(marker: Marker, content: &[u8]) -> u64 {
+    match marker {
+        Marker::Null | Marker::False | Marker::FixPos(0) => 0,
+        Marker::F32 | Marker::F64 => float_digest(content),
+        _ => pair(marker.to_u8().into(), hash(content)),
+    }
 }
 
 fn float_digest(bits: &[u8]) -> u64 {

@@ -1,33 +1,27 @@
 //! The hashes by which a state is compared with other replicas, and with itself before a restart.
+//!
+//! All of them ignore the order of fields, of entries and of elements, and all fields that are empty.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::candidates::{self, Group};
+use super::candidates;
+use super::columns::{Column, columns};
 use super::records::{self, splice};
-use super::{Draft, MAX_TESTS, NIL, caught, to_bytes, writer};
+use super::{Draft, MAX_TESTS, NIL, caught, from_bytes, writer};
 use crate::encoding::digest::{MAX_LEVELS, Mode};
 
-/// How many bytes are hashed for the variants of one fingerprint, and the least and the largest number of variants.
-const VARIANT_BYTES: usize = 1 << 20;
-const VARIANTS: (usize, usize) = (8, 256);
-
-/// An encoded state. Its hashes ignore types, because all releases must find the same default fields.
+/// An encoded state. Its hashes ignore types, because all releases must find the same ones.
 pub(crate) struct Specimen(Draft);
 
-/// All hashes ignore the order of fields, of entries and of elements, and all fields that are empty.
-pub(crate) struct Hashes {
-    /// Also ignores the fields that have their default. So two releases agree on it even if only one of them knows a new field.
-    pub(crate) fingerprint: u64,
-    pub(crate) complete: u64,
-    /// The fingerprints that another process can have for an equal state, because it judges some defaults differently.
-    pub(crate) variants: Vec<u64>,
-}
-
-/// Fields whose default is not empty. Whether they hold it can depend on the release, on the date, or on the order of their hash sets.
-struct Defaulted<'c, 'a> {
-    group: Group<'c, 'a>,
-    is_ignored: bool,
+/// The hash of one [column](super::columns). Its name and the paths are hashes too.
+pub(crate) struct FieldHash {
+    pub(crate) name: u64,
+    pub(crate) path: u64,
+    pub(crate) parent: u64,
+    pub(crate) hash: u64,
+    /// Whether the field is empty or holds its default. `None`: it could, but was not tested.
+    pub(crate) is_default: Option<bool>,
 }
 
 impl Specimen {
@@ -39,86 +33,73 @@ impl Specimen {
         self.0.len()
     }
 
-    /// Tests each field afresh, and uses nothing that the process has [`learned`](super::learned). A default can depend on other
-    /// fields, so replicas that had learned it from different states would report different hashes for equal states.
-    pub(crate) fn hashes<T: Serialize + DeserializeOwned>(&self) -> Result<Hashes, String> {
+    /// Equal for equal states of one release.
+    pub(crate) fn complete(&self) -> Result<u64, String> {
+        records::fingerprint(&self.0.body, &self.0.notes.names)
+    }
+
+    /// The hashes of all fields, or none if there are too many. It decodes the state once for each path that `is_tested`.
+    ///
+    /// A field that `skip_serializing_if` has left out is an empty one, whose path is its name.
+    pub(crate) fn fields<T: Serialize + DeserializeOwned>(
+        &self,
+        is_tested: Option<&dyn Fn(u64) -> bool>,
+    ) -> Vec<FieldHash> {
+        let Some(columns) = columns(&self.0, is_tested.is_some()) else {
+            return Vec::new();
+        };
+        let is_default = |column: &Column| match is_tested {
+            _ if column.hash == 0 => Some(true),
+            _ if column.has_data => Some(false),
+            Some(is_tested) if is_tested(column.path) => Some(self.is_default::<T>(column)),
+            _ => None,
+        };
+        let stored = columns.iter().map(|column| FieldHash {
+            name: column.name,
+            path: column.path,
+            parent: columns.get(column.parent).map_or(0, |it| it.path),
+            hash: column.hash,
+            is_default: is_default(column),
+        });
+        let skipped = self.0.notes.skipped.iter().flatten().map(|name| FieldHash {
+            name: *name,
+            path: *name,
+            parent: 0,
+            hash: 0,
+            is_default: Some(true),
+        });
+        stored.chain(skipped).collect()
+    }
+
+    /// Whether this release would have the same state after it has loaded a snapshot of a release without the field.
+    fn is_default<T: Serialize + DeserializeOwned>(&self, column: &Column) -> bool {
+        let test = || {
+            let without = records::remove(&self.0.body, column.starts.clone())?;
+            Ok(self.0.has_digest_of(&from_bytes::<T>(&without)?))
+        };
+        !column.starts.is_empty() && caught(test) == Ok(true)
+    }
+
+    /// The hash by which release 0.2 compares states whose types differ. It ignores the fields that hold their defaults, and decodes the
+    /// state once for each field that could.
+    ///
+    /// It uses nothing that the process has [`learned`](super::learned). A default can depend on other fields, so replicas that had
+    /// learned it from different states would report different hashes for equal states.
+    pub(crate) fn fingerprint<T: Serialize + DeserializeOwned>(&self) -> Result<u64, String> {
         let (draft, names) = (&self.0, &self.0.notes.names);
-        // The fingerprint must group the fields by their bytes, as in every release.
-        let (cells, shuffled) = (
-            candidates::cells(draft, false)?,
-            candidates::cells(draft, true)?,
-        );
-        let (mut equal, mut reordered) =
-            (candidates::groups(&cells), candidates::groups(&shuffled));
-        equal.truncate(MAX_TESTS);
-        reordered.truncate(MAX_TESTS);
-        reordered.retain(|it| !equal.iter().any(|other| other.values().eq(it.values())));
-        let equal = equal.into_iter().map(|it| (it, true));
-        let mut fields = Vec::new();
-        for (group, may_be_ignored) in equal.chain(reordered.into_iter().map(|it| (it, false))) {
+        let (cells, mut defaults) = (candidates::cells(draft)?, Vec::new());
+        for group in candidates::groups(&cells).into_iter().take(MAX_TESTS) {
             if records::fingerprint(group.value, names)? != 0
                 && group.can_hide()
-                && let Ok(Some(is_default)) = caught(|| self.test::<T>(&group))
+                && caught(|| Ok(draft.has_digest_of(&draft.without::<T>(&[&group])?))) == Ok(true)
             {
-                let is_ignored = is_default && may_be_ignored;
-                fields.push(Defaulted { group, is_ignored });
+                defaults.extend(group.values());
             }
         }
-        let variant = |flipped: &Vec<usize>| {
-            let fields = fields.iter().enumerate();
-            let ignored = fields.filter(|(at, it)| it.is_ignored != flipped.contains(at));
-            self.hash_without(ignored.map(|(_, it)| &it.group))
-        };
-        let complete = self.hash_without([])?;
-        let fingerprint = match fields.iter().any(|it| it.is_ignored) {
-            true => variant(&Vec::new())?,
-            false => complete,
-        };
-        let limit = (VARIANT_BYTES / self.len().max(1)).clamp(VARIANTS.0, VARIANTS.1);
-        let subsets = smallest_subsets(fields.len(), limit);
-        Ok(Hashes {
-            fingerprint,
-            complete,
-            variants: subsets.iter().map(variant).collect::<Result<_, _>>()?,
-        })
-    }
-
-    /// Whether the fields hold their default. `None`: they do not, and that default is empty.
-    fn test<T: Serialize + DeserializeOwned>(
-        &self,
-        group: &Group<'_, '_>,
-    ) -> Result<Option<bool>, String> {
-        let filled = self.0.without::<T>(&[group])?;
-        if self.0.has_digest_of(&filled) {
-            return Ok(Some(true));
-        }
-        let with_default = records::fingerprint(&to_bytes(&filled)?, &self.0.notes.names)?;
-        Ok((with_default != self.hash_without([group])?).then_some(false))
-    }
-
-    fn hash_without<'g>(
-        &self,
-        groups: impl IntoIterator<Item = &'g Group<'g, 'g>>,
-    ) -> Result<u64, String> {
-        let (body, names) = (&self.0.body, &self.0.notes.names);
-        let values: Vec<_> = groups.into_iter().flat_map(Group::values).collect();
         // Splicing copies the whole state.
-        match values.is_empty() {
-            true => records::fingerprint(body, names),
-            false => records::fingerprint(&splice(body, values, NIL), names),
+        match defaults.is_empty() {
+            true => self.complete(),
+            false => records::fingerprint(&splice(&draft.body, defaults, NIL), names),
         }
     }
-}
-
-/// Up to `limit` sets of numbers below `count`, the smallest first. None is empty.
-fn smallest_subsets(count: usize, limit: usize) -> Vec<Vec<usize>> {
-    let (mut subsets, mut next) = (vec![Vec::new()], 0);
-    while subsets.len() <= limit
-        && let Some(base) = subsets.get(next).cloned()
-    {
-        let first = base.last().map_or(0, |last| last + 1);
-        subsets.extend((first..count).map(|added| [&base[..], &[added]].concat()));
-        next += 1;
-    }
-    subsets.into_iter().skip(1).take(limit).collect()
 }

@@ -26,11 +26,7 @@ pub(super) fn read<T: Stored>(written: &impl Stored) -> Result<T, String> {
 }
 
 pub(super) fn fingerprint<T: Stored>(value: &T) -> u64 {
-    Specimen::new(value)
-        .unwrap()
-        .hashes::<T>()
-        .unwrap()
-        .fingerprint
+    Specimen::new(value).unwrap().fingerprint::<T>().unwrap()
 }
 
 fn yes() -> bool {
@@ -377,7 +373,8 @@ fn a_reordered_list_is_found_by_its_path_unless_it_is_a_known_set() {
 fn the_fingerprint_of_a_state_without_defaults_needs_no_copy() {
     let specimen = Specimen::new(&"x".repeat(100_000)).unwrap();
     let used = allocation_counter::measure(|| {
-        specimen.hashes::<String>().unwrap();
+        specimen.fingerprint::<String>().unwrap();
+        specimen.fields::<String>(Some(&|_| true));
     });
     assert!(used.bytes_max < 50_000, "{used:?}");
 }
@@ -475,4 +472,65 @@ fn fields_that_are_computed_from_each_other_are_no_default_fields() {
         assert!(read::<Old>(&priced(net)).unwrap_err().contains("`net`"));
         assert_eq!(read(&priced(0)), Ok(OLD));
     }
+}
+
+#[test]
+fn a_type_that_denies_unknown_fields_drops_only_default_fields_that_it_does_not_know() {
+    fn no() -> bool {
+        false
+    }
+    types! {
+        #[serde(deny_unknown_fields)] struct Strict { credit: u64, debit: u64 }
+        struct Door { #[serde(default = "yes")] is_open: bool }
+        struct OtherDoor { #[serde(default = "no")] is_open: bool }
+    }
+    let strict = Strict {
+        credit: 100,
+        debit: 0,
+    };
+    assert_eq!(read(&new("", true)), Ok(strict));
+    let error = read::<Strict>(&new("rent", true)).unwrap_err();
+    assert!(error.contains("`memo`"), "{error}");
+    let written = (new("", true), Door { is_open: true });
+    assert!(read::<(Strict, Door)>(&written).is_ok());
+    assert!(read::<(Strict, OtherDoor)>(&written).is_err());
+}
+
+#[test]
+fn entries_are_removed_from_maps_with_each_form_of_header() {
+    for len in [1, 15, 16, 256, 65_536] {
+        let map = BTreeMap::from_iter((0..len).map(|key: u32| (key, ())));
+        let bytes = to_bytes(&map).unwrap();
+        let mut cursor = Cursor::new(&bytes);
+        cursor.next();
+        let rest = records::remove(&bytes, vec![cursor.at]).unwrap();
+        let rest: BTreeMap<u32, ()> = from_bytes(&rest).unwrap();
+        assert!(rest.into_keys().eq(1..len));
+    }
+}
+
+#[test]
+fn the_hashes_of_fields_see_a_moved_value_and_stay_few_in_a_tree() {
+    types! { struct Tree { left: Option<Box<Tree>>, right: Option<Box<Tree>> } }
+    fn tree(depth: u8) -> Option<Box<Tree>> {
+        let (left, right) = (tree(depth.checked_sub(1)?), tree(depth - 1));
+        Some(Box::new(Tree { left, right }))
+    }
+    fn hashes<T: Stored>(value: &T) -> Vec<(u64, u64)> {
+        let fields = Specimen::new(value).unwrap().fields::<T>(None);
+        fields.iter().map(|it| (it.path, it.hash)).collect()
+    }
+    let accounts = |ann, bob| {
+        let account = |credit| Old { credit, debit: 0 };
+        hashes(&BTreeMap::from([(1, account(ann)), (2, account(bob))]))
+    };
+    assert_ne!(accounts(5, 6), accounts(6, 5));
+    assert!((1..100).contains(&hashes(&tree(12)).len()));
+    // Checkpoints store these numbers.
+    let stored = [
+        (0, 2_921_903_605_109_840_590),
+        (5_607_358_515_802_970_008, 6_177_249_034_553_577_299),
+        (13_463_289_242_512_388_924, 0),
+    ];
+    assert_eq!(accounts(5, 6), stored);
 }

@@ -2,7 +2,7 @@
 //! [`Notes`] in the same pass.
 
 use std::any::type_name;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use rmp::encode::{write_array_len, write_map_len, write_str};
 use serde::Serialize;
@@ -12,10 +12,13 @@ use serde::de::value::Error;
 use super::Draft;
 use super::difference::Path;
 use super::explain::without_values;
-use super::notes::{DIGEST, IS_FIELD, IS_UNORDERED, Notes};
+use super::notes::{DIGEST, IS_FIELD, IS_FLATTENED, IS_UNORDERED, Notes};
 use super::records::{MAX_DEPTH, hash};
 use crate::encoding::digest::{Mode, fast_hash};
 use crate::encoding::pass::{Form, Name, Observer, Pass, Step, TOO_DEEP};
+
+/// A hand-written `Serialize` can make a map look like a flattened struct. Each of its keys would be tested as a field, with a decode.
+const MAX_FLATTENED: usize = 64;
 
 /// Returns only the bytes. With the notes and the digest of a [`draft`], decoding a small command takes about twice the instructions.
 pub(super) fn plain<T: Serialize>(value: &T, max_levels: usize) -> Result<Vec<u8>, String> {
@@ -32,6 +35,7 @@ pub(super) fn draft<T: Serialize>(
 ) -> Result<Draft, String> {
     let mut pass = Pass::new(Writer::<true>::default(), mode, max_levels);
     pass.observer.bytes.reserve(128);
+    pass.observer.notes.skipped = (mode == Mode::Fast).then(BTreeSet::new);
     let mut digest = pass.value(value).ok();
     pass.observer.failure.map_or(Ok(()), Err)?;
     // A digest covers the form that is not human-readable, which the writer has not seen.
@@ -187,6 +191,9 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
             *note = ((entry.key_digest >> 1) ^ digest) as u16 & DIGEST
                 | flag(IS_FIELD, entry.is_field)
                 | flag(IS_UNORDERED, self.ordered == entry.ordered);
+            if matches!(step, Step::Value) && entry.is_field && open.missing_header.is_some() {
+                *note |= flag(IS_FLATTENED, open.count <= MAX_FLATTENED);
+            }
         }
         if let Step::Variant(..) = step {
             self.open.pop();
@@ -195,7 +202,11 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
 
     fn skip(&mut self, field: Name) {
         if let Some(open) = self.open.last() {
-            self.notes.describe(open.map, hash(field.as_bytes()));
+            let name = hash(field.as_bytes());
+            self.notes.describe(open.map, name);
+            if let Some(skipped) = &mut self.notes.skipped {
+                skipped.insert(name);
+            }
         }
     }
 

@@ -4,13 +4,11 @@ use super::*;
 
 const OTHER: u64 = 0x400;
 
-fn digest() -> Digest {
-    Digest {
-        index: 9,
-        fingerprint: 0x101,
-        complete: 0x202,
-        variants: vec![0x303],
-    }
+fn digest() -> Arc<Digest> {
+    Arc::new(Digest {
+        fingerprint: Some(0x101),
+        ..Digest::exact(9, 0x202)
+    })
 }
 
 #[test]
@@ -19,7 +17,7 @@ fn a_verdict_decides_the_standing_and_the_checkpoint() {
     for (before, finding, hash, binds, awaits_rules, after, checkpoint) in [
         (Trusted, Majority, 0x101, true, false, Trusted, new),
         (Doubted, Majority, 0x202, false, true, Trusted, new),
-        (Outvoted, Majority, 0x303, true, false, Trusted, new),
+        (Outvoted, Majority, 0x202, true, false, Trusted, new),
         (Trusted, Majority, OTHER, true, false, Outvoted, None),
         (Trusted, Majority, OTHER, true, true, Doubted, old),
         (Trusted, Majority, OTHER, false, true, Doubted, old),
@@ -32,7 +30,7 @@ fn a_verdict_decides_the_standing_and_the_checkpoint() {
         (Outvoted, Pending, 0x202, true, false, Outvoted, old),
     ] {
         let mut history = History {
-            checkpoint: Some(Digest::exact(5, 1).checkpoint()),
+            checkpoint: Some(Digest::exact(5, 1).into()),
             standing: before,
         };
         history.judge(&digest(), Verdict::new(finding, hash, binds), awaits_rules);
@@ -46,7 +44,7 @@ fn a_verdict_decides_the_standing_and_the_checkpoint() {
 
 #[test]
 fn an_older_comparison_a_majority_of_failed_digests_and_an_older_leader_leave_the_checkpoint() {
-    let checkpoint = Some(digest().checkpoint());
+    let checkpoint = Some(digest());
     for (digest, verdict) in [
         (Digest::exact(8, OTHER), Verdict::new(Majority, OTHER, true)),
         (Digest::exact(10, 0), Verdict::new(Majority, 0, true)),
@@ -54,45 +52,79 @@ fn an_older_comparison_a_majority_of_failed_digests_and_an_older_leader_leave_th
         (Digest::exact(10, OTHER), Verdict::new(Split, 0, true)),
         (Digest::exact(10, OTHER), Verdict::default()),
     ] {
-        let standing = Trusted;
         let mut history = History {
-            checkpoint,
-            standing,
+            checkpoint: checkpoint.clone(),
+            standing: Trusted,
         };
-        history.judge(&digest, verdict, false);
+        history.judge(&digest.into(), verdict, false);
         assert_eq!(
-            history,
-            History {
-                checkpoint,
-                standing
-            }
+            (&history.checkpoint, history.standing),
+            (&checkpoint, Trusted)
         );
     }
 }
 
-#[cfg(feature = "replicated")]
 #[test]
-fn a_replay_reaches_a_checkpoint_with_which_it_shares_any_hash() {
+fn a_digest_without_fields_agrees_with_one_that_shares_any_hash() {
     for (fingerprint, complete, is_reached) in [
         (0x101, OTHER, true),
         (OTHER, 0x202, true),
-        (0x303, OTHER, true),
-        (OTHER, 0x303, true),
         (OTHER, OTHER, false),
         (0x100, 0x200, false),
     ] {
-        let checkpoint = Checkpoint {
-            index: 9,
-            fingerprint,
-            complete,
+        let checkpoint = Digest {
+            fingerprint: Some(fingerprint),
+            ..Digest::exact(9, complete)
         };
-        assert_eq!(digest().reaches(checkpoint), is_reached, "{checkpoint:x?}");
+        assert_eq!(
+            digest().agrees_with(&checkpoint),
+            is_reached,
+            "{checkpoint:x?}"
+        );
+    }
+}
+
+#[test]
+fn a_field_that_only_one_state_has_must_hold_its_default() {
+    let field = |path, parent, hash, is_default| Field {
+        path,
+        parent,
+        name: 100 + path,
+        hash,
+        is_default,
+    };
+    let state = |complete, fields: &[Field]| Digest {
+        fields: [field(0, 0, 1, None)]
+            .iter()
+            .chain(fields)
+            .copied()
+            .collect(),
+        ..Digest::exact(9, complete)
+    };
+    let (yes, no) = (Some(true), Some(false));
+    let (old, skipped) = (field(1, 0, 7, no), field(103, 0, 0, yes));
+    for (fields, agrees) in [
+        (&[old, field(2, 0, 5, yes)][..], true),
+        (&[old, field(2, 0, 5, None)], true),
+        (&[old, field(2, 0, 5, no)], false),
+        (&[old, field(2, 0, 5, yes), field(4, 2, 6, no)], true),
+        (&[field(1, 0, 8, no), field(2, 0, 5, yes)], false),
+        (&[field(2, 0, 5, yes)], false),
+        (&[old, field(3, 0, 5, None)], false),
+        (&[old, skipped], false),
+    ] {
+        let (a, b) = (state(1, &[old, skipped]), state(2, fields));
+        assert_eq!(
+            [a.agrees_with(&b), b.agrees_with(&a)],
+            [agrees; 2],
+            "{fields:?}"
+        );
     }
 }
 
 #[test]
 fn a_mismatch_is_read_as_it_is_shown() {
-    let mismatch = Mismatch::from(Digest::exact(17, 0xab).checkpoint());
+    let mismatch = Mismatch::from(&Digest::exact(17, 0xab));
     assert_eq!(mismatch.to_string(), "17-00000000000000ab");
     assert_eq!("17-00000000000000AB".parse(), Ok(mismatch));
     for wrong in [

@@ -90,7 +90,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     fn poll_saved(&mut self, now: Instant, cx: &mut Context<'_>) -> Poll<Result<(), String>> {
         let (history, deadline) = (self.history(), self.save_deadline());
         let snapshot = self.core.snapshot().map_or(0, |it| it.position.index);
-        let covered = history.checkpoint.map_or(0, |it| it.index).max(snapshot);
+        let checkpoint = history.checkpoint.as_ref().map_or(0, |it| it.index);
+        let (covered, standing) = (checkpoint.max(snapshot), history.standing);
         let is_needed = deadline.is_some() || self.relay_applied() > covered;
         let save = self.relaying.as_mut().and_then(|it| it.last_save.as_mut());
         let Some(save) = save.filter(|_| is_needed) else {
@@ -108,7 +109,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             Some(at) if at <= now => Some("that takes too long"),
             Some(_) => None,
             None if !self.core.is_flushed() => Some("the log cannot be written"),
-            None if history.standing != Standing::Trusted => Some("no majority has the same state"),
+            None if standing != Standing::Trusted => Some("no majority has the same state"),
             None => {
                 let (reply, answer) = oneshot::channel();
                 let is_alone = matches!(self.core.state().voters(), [only] if only == self.core.election().node_id());
@@ -130,7 +131,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             save.reply = None;
             let saved = saved.map_err(|_| "the state machine has ended".to_owned())?;
             if let (Some(checkpoint), Some(surveyor)) = (saved?, &mut self.surveyor) {
-                surveyor.history.advance(checkpoint);
+                surveyor.history.advance(&checkpoint);
             }
         }
         match self.core.is_flushed() {

@@ -59,6 +59,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Gives this node a relay, which replaces any earlier one.
     pub(crate) fn start_relay(&mut self) -> RelayPorts {
         let (relay, ports) = Relay::new(seed(), now(), &self.core);
+        if let Some(surveyor) = &mut self.surveyor {
+            surveyor.is_typed = true;
+        }
         let is_founded = self.state().hard_state().membership().is_founded();
         self.relaying = Some(Box::new(Relaying {
             relay,

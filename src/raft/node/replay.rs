@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::Raft;
-use crate::raft::history::{Checkpoint, History};
+use crate::raft::history::{Checkpoint, History, Standing};
 use crate::raft::store::{LogStore, SavedCommit};
 use crate::runtime::clock::now;
 use crate::types::id::Id;
@@ -32,9 +32,13 @@ pub(super) struct Replay {
 
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// The state that a replay must arrive at.
-    pub(crate) fn stored_checkpoint(&self) -> Option<Checkpoint> {
-        let saved = self.saved_commit;
-        saved.history.checkpoint.filter(|_| self.core.holds(saved))
+    pub(crate) fn stored_checkpoint(&self) -> Option<&Checkpoint> {
+        let saved = &self.saved_commit;
+        saved
+            .history
+            .checkpoint
+            .as_ref()
+            .filter(|_| self.core.holds(saved))
     }
 
     /// Call it after [`start_relay`](Self::start_relay). The stored checkpoint is replaced by this one.
@@ -44,20 +48,21 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         &mut self,
         checkpoint: Option<Checkpoint>,
     ) -> watch::Receiver<bool> {
-        let (saved, is_needed) = (self.saved_commit, self.core.holds(self.saved_commit));
+        let (saved, is_needed) = (&self.saved_commit, self.core.holds(&self.saved_commit));
         self.core.restore_commit(saved);
         let (is_done, done) = watch::channel(!is_needed);
         if let (true, Some(relaying), Some(surveyor)) =
             (is_needed, &mut self.relaying, &mut self.surveyor)
         {
+            let checked_at = checkpoint.as_ref().map_or(0, |it| it.index);
             // A restart must not let a state that differs serve until the next comparison.
             surveyor.history = History {
                 checkpoint,
-                ..saved.history
+                standing: saved.history.standing,
             };
             relaying.replay = Some(Replay {
                 target: self.core.commit(),
-                checked_at: checkpoint.map_or(0, |it| it.index),
+                checked_at,
                 is_done,
             });
         }
@@ -65,11 +70,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         done
     }
 
-    pub(super) fn history(&self) -> History {
-        self.surveyor
-            .as_ref()
-            .map(|it| it.history)
-            .unwrap_or_default()
+    pub(super) fn history(&self) -> &History {
+        const NONE: &History = &History {
+            checkpoint: None,
+            standing: Standing::Trusted,
+        };
+        self.surveyor.as_ref().map_or(NONE, |it| &it.history)
     }
 
     pub(super) fn is_replay_checked(&self) -> bool {
@@ -106,26 +112,26 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     /// The value that should replace the stored one.
     fn commit_to_save(&self) -> Option<SavedCommit> {
-        let (saved, history) = (self.saved_commit, self.history());
-        let before_failure = self.relaying.as_ref()?.before_failure;
+        let (saved, history) = (&self.saved_commit, self.history());
+        let before_failure = self.relaying.as_ref()?.before_failure.clone();
         let mut next = match before_failure.or_else(|| self.core.commit_to_save(saved)) {
             Some(next) => next,
-            None if saved.history != history && self.core.holds(saved) => saved,
+            None if saved.history != *history && self.core.holds(saved) => saved.clone(),
             None => return None,
         };
         // A follower can apply entries that are not on its disk yet.
-        let is_durable = |it: &Checkpoint| it.index <= next.position.index;
-        let newest = history.checkpoint.map(|newest| {
+        let is_durable = |it: &&Checkpoint| it.index <= next.position.index;
+        let newest = history.checkpoint.as_ref().map(|newest| {
             let mut checkpoints = [Some(newest), self.stored_checkpoint()]
                 .into_iter()
                 .flatten();
             checkpoints.find(is_durable)
         });
         next.history = History {
-            checkpoint: newest.flatten(),
-            ..history
+            checkpoint: newest.flatten().cloned(),
+            standing: history.standing,
         };
-        (next != saved).then_some(next)
+        (next != *saved).then_some(next)
     }
 
     pub(super) fn save_commit_if_due(&mut self, now: Instant) {
@@ -139,7 +145,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     pub(super) fn save_commit(&mut self) {
         self.commit_due = None;
         if let Some(commit) = self.commit_to_save() {
-            self.saved_commit = commit;
+            self.saved_commit = commit.clone();
             self.store.save_commit(commit);
         }
     }

@@ -4,20 +4,26 @@
 //! puts them in force. Nothing else is stored. A survey stands beside its [`Replication`], so a log without one pays nothing.
 //!
 //! A question is an [`AppendEntries`] of term 0, which no leader has. Releases without surveys discard it as stale, in silence and with any
-//! codec. They never ask, so they never get a [`Report`].
+//! codec. They never ask, so they never get an [`answer`].
 
+mod answer;
 mod comparison;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use bytes::Buf;
 
 use super::{LogRole, Replication};
 use crate::raft::history::{Digest, Verdict};
-use crate::raft::message::{AppendEntries, LogHeader, RaftMessage, Report};
+use crate::raft::message::{AppendEntries, LogHeader, RaftMessage};
+use crate::raft::note::Topic;
 use crate::raft::session::rules_proposal;
 use crate::types::id::Id;
 use crate::types::message::{LogPosition, MsgRouter};
 
+use answer::Answer;
 use comparison::Comparison;
 
 /// How often the leader names the members that hold new rules back.
@@ -35,7 +41,8 @@ pub(in crate::raft) struct MachineView<'a> {
     pub(in crate::raft) allowed: u32,
     pub(in crate::raft) in_force: u32,
     pub(in crate::raft) compares: bool,
-    pub(in crate::raft) digest: Option<&'a Digest>,
+    pub(in crate::raft) is_typed: bool,
+    pub(in crate::raft) digest: Option<&'a Arc<Digest>>,
     /// The entry whose digest has failed, or 0.
     pub(in crate::raft) failed: u64,
 }
@@ -55,6 +62,10 @@ pub(in crate::raft) struct Survey<I> {
     compared: u64,
     /// The leader's latest verdict on this node in that comparison.
     verdict: Verdict,
+    /// The complete hash that this verdict is about, if the leader has named it.
+    judged: Option<u64>,
+    /// Whether the leader wants a thorough digest. `None`: it takes only reports.
+    is_thorough: Option<bool>,
     /// At most one message per member.
     outbox: Vec<(I, RaftMessage<I>)>,
 }
@@ -81,17 +92,33 @@ impl<I: Id> Survey<I> {
             question: None,
             compared: 0,
             verdict: Verdict::default(),
+            judged: None,
+            is_thorough: None,
             outbox: Vec::new(),
         }
     }
 
-    /// Handles a question or a report. Returns `false` for any other message, and for one that the log must discard.
+    /// Handles a question or an answer. Returns `false` for any other message, and for one that the log must discard.
     pub(in crate::raft) fn receive(
         &mut self,
         log: &Replication<I>,
         from: &I,
         message: &RaftMessage<I>,
     ) -> bool {
+        if let Some(leading) = &mut self.leading
+            && let Some(answer) = Answer::read(message, || {
+                self.is_thorough.is_none() || leading.comparison.is_empty()
+            })
+        {
+            if !log.is_from_member(from, answer.header) {
+                return false;
+            }
+            if (answer.header.term, answer.header.round) == (leading.term, leading.round) {
+                leading.allowed.insert(from.clone(), answer.rules);
+            }
+            leading.comparison.insert(from, answer.digest);
+            return true;
+        }
         match message {
             RaftMessage::AppendEntries(question) if question.header.term == 0 => {
                 let LogPosition { term, index } = question.previous;
@@ -110,17 +137,12 @@ impl<I: Id> Survey<I> {
                     },
                 ));
                 (self.compared, self.verdict) = (index, Verdict(question.commit));
-                true
-            }
-            RaftMessage::Report(report) => {
-                let is_admitted = log.is_from_member(from, report.header);
-                let Some(leading) = self.leading.as_mut().filter(|_| is_admitted) else {
-                    return false;
-                };
-                if (report.header.term, report.header.round) == (leading.term, leading.round) {
-                    leading.allowed.insert(from.clone(), report.rules);
-                }
-                leading.comparison.insert(from, report.digest);
+                let part = Topic::Question
+                    .find(message)
+                    .and_then(|it| it.1.entries().next());
+                let mut part = part.map(|it| it.data).unwrap_or_default();
+                self.is_thorough = part.try_get_u8().ok().map(|it| it == 1);
+                self.judged = part.try_get_u64_le().ok();
                 true
             }
             _ => false,
@@ -140,20 +162,12 @@ impl<I: Id> Survey<I> {
             log.start_from_snapshot();
         }
         if let Some((leader, header)) = self.question.take() {
-            // If an equal state can have the hash that the leader has named, that hash tells the leader that only defaults differ.
-            let hash = |it: &Digest| self.verdict.shared_with(it).unwrap_or(it.fingerprint);
-            let (rules, digest) = (
-                machine.rules(),
-                machine.digest.map(|it| (it.index, hash(it))),
-            );
-            self.outbox = vec![(
-                leader,
-                RaftMessage::Report(Report {
-                    header,
-                    rules,
-                    digest,
-                }),
-            )];
+            let (rules, digest) = (machine.rules(), machine.digest.map(Arc::as_ref));
+            let answer = match self.is_thorough {
+                Some(_) => answer::note(header, rules, digest),
+                None => answer::report(header, rules, digest, self.verdict),
+            };
+            self.outbox = vec![(leader, answer)];
         }
         let LogRole::Leader(leader) = &log.role else {
             self.leading = None;
@@ -179,8 +193,10 @@ impl<I: Id> Survey<I> {
                 .fold(machine.newest, u32::max);
             leading.comparison.is_mixed |= newest > machine.in_force;
             self.compared = leading.comparison.end_round(now, log, machine);
+            self.is_thorough = machine.is_typed.then_some(leading.comparison.is_thorough);
             self.verdict = leading.comparison.verdict_for(log.election.node_id());
-            self.outbox = leading.begin_round(now, log, self.compared);
+            self.judged = None;
+            self.outbox = leading.begin_round(now, log, self.compared, self.is_thorough);
         }
         leading.switch(log, machine);
         first == 1 && leading.round <= 2 && machine.rules() > leading.proposed.max(machine.in_force)
@@ -194,6 +210,16 @@ impl<I: Id> Survey<I> {
     /// The entry after which the leader wants a digest of the state, or 0.
     pub(in crate::raft) fn compared(&self) -> u64 {
         self.compared
+    }
+
+    /// Whether that digest must be thorough. A leader of 0.2 does not say so, and judges a hash that differs at once.
+    pub(in crate::raft) fn is_thorough(&self) -> bool {
+        self.is_thorough.unwrap_or(true)
+    }
+
+    /// Whether the verdict is about this digest. After a restart, it can be about that of the previous release, for the same entry.
+    pub(in crate::raft) fn has_judged(&self, digest: &Digest) -> bool {
+        digest.index == self.compared && self.judged.is_none_or(|it| it == digest.complete)
     }
 
     pub(in crate::raft) fn verdict(&self) -> Verdict {
@@ -225,6 +251,7 @@ impl<I: Id> Leading<I> {
         now: Instant,
         log: &Replication<I>,
         compared: u64,
+        is_thorough: Option<bool>,
     ) -> Vec<(I, RaftMessage<I>)> {
         (self.round, self.began) = (self.round + 1, now);
         self.allowed.clear();
@@ -239,8 +266,16 @@ impl<I: Id> Leading<I> {
             .filter(|id| *id != log.election.node_id())
             .collect();
         let ask = |id: &I| {
+            let verdict = self.comparison.verdict_for(id).0;
+            let judged = self
+                .comparison
+                .hash_of(id)
+                .into_iter()
+                .flat_map(u64::to_le_bytes);
+            let part =
+                is_thorough.map(|it| Vec::from_iter([u8::from(it)].into_iter().chain(judged)));
             let question =
-                AppendEntries::new(header, previous, self.comparison.verdict_for(id).0, None);
+                AppendEntries::new(header, previous, verdict, Topic::Question.entries(part));
             (id.clone(), RaftMessage::AppendEntries(question))
         };
         others.into_iter().map(ask).collect()

@@ -162,7 +162,7 @@ impl<I: Clone> LogStore<I> for MemoryLog<I> {
             purged: self.purged,
             terms: self.terms(),
             last: self.last(),
-            commit: self.commit,
+            commit: self.commit.clone(),
             sizes: StoredSizes(Some(self.sizes())),
         }
     }

@@ -4,11 +4,11 @@ use std::task::{Context, Poll};
 
 use super::Task;
 use crate::diagnostics::notices::LineBudget;
-use crate::encoding::document::Specimen;
+use crate::encoding::document::{FieldHash, Specimen};
 use crate::raft::Client;
-use crate::raft::history::Digest;
-use crate::replicated::StateMachine;
+use crate::raft::history::{Checkpoint, Digest, Field};
 use crate::replicated::capture::{Capture, Finished};
+use crate::replicated::{StateMachine, executable};
 use crate::runtime::clock::now;
 use crate::types::id::Id;
 
@@ -16,25 +16,67 @@ use crate::types::id::Id;
 /// so a series of failovers must not add more of them.
 const MAX_RUNNING: usize = 2;
 
+/// How much a digest finds out about the fields that hold their defaults. Each of them costs a decode of the state.
+pub(super) enum Effort {
+    Quick,
+    Thorough,
+    /// Only what it takes to compare the state with this checkpoint.
+    Against(Checkpoint),
+}
+
+impl Effort {
+    pub(super) fn new(is_thorough: bool) -> Self {
+        if is_thorough {
+            Self::Thorough
+        } else {
+            Self::Quick
+        }
+    }
+}
+
 /// Begins the digest of the state after the entry at `index`.
-pub(super) fn capture<T: StateMachine>(index: u64, state: &T) -> Capture<Digest> {
+pub(super) fn capture<T: StateMachine>(index: u64, state: &T, effort: Effort) -> Capture<Digest> {
     Capture::new(state, Specimen::new, Specimen::len, move |specimen| {
-        let hashes = specimen.hashes::<T>()?;
+        let complete = specimen.complete()?;
+        let (fields, has_fingerprint) = match effort {
+            Effort::Quick => (specimen.fields::<T>(None), false),
+            Effort::Thorough => (specimen.fields::<T>(Some(&|_| true)), true),
+            Effort::Against(it) if it.complete == complete => (Vec::new(), false),
+            Effort::Against(it) if it.fields.is_empty() => (Vec::new(), true),
+            Effort::Against(it) => {
+                let is_new = |path| it.fields.get(path as u32).is_none();
+                (specimen.fields::<T>(Some(&is_new)), false)
+            }
+        };
+        let shorten = |it: &FieldHash| Field {
+            path: it.path as u32,
+            parent: it.parent as u32,
+            name: it.name as u32,
+            hash: it.hash,
+            is_default: it.is_default,
+        };
         Ok(Digest {
             index,
-            fingerprint: hashes.fingerprint,
-            complete: hashes.complete,
-            variants: hashes.variants,
+            complete,
+            fingerprint: has_fingerprint
+                .then(|| specimen.fingerprint::<T>())
+                .transpose()?,
+            fields: fields.iter().map(shorten).collect(),
+            executable: executable::id::<T>(),
         })
     })
 }
 
+/// The index of an entry, and whether its digest is thorough.
+type Request = (u64, bool);
+
 pub(super) struct Digests<I> {
     client: Client<I>,
-    /// Each with the index of its entry.
-    running: Vec<(u64, Task<Finished<Digest>>)>,
-    /// The index of the digest that began last. A node keeps only one digest, so an older one that ends later must not replace it.
-    newest: u64,
+    running: Vec<(Request, Task<Finished<Digest>>)>,
+    /// The digest that began last. A node keeps only one digest, so an older one that ends later must not replace it.
+    newest: Request,
+    /// The types have changed since release 0.2 stored its checkpoint. After a rollback, it can check only a thorough one.
+    pub(super) is_always_thorough: bool,
     lines: LineBudget,
 }
 
@@ -43,20 +85,22 @@ impl<I: Id> Digests<I> {
         Self {
             client,
             running: Vec::new(),
-            newest: 0,
+            newest: (0, false),
+            is_always_thorough: false,
             lines: LineBudget::default(),
         }
     }
 
     /// Begins the digest of the state after the entry at `index`.
     pub(super) fn begin<T: StateMachine>(&mut self, index: u64, state: &T) {
-        if self.running.iter().any(|(at, _)| *at == index) {
+        let is_thorough = self.is_always_thorough || self.client.wants_thorough_digest();
+        if (self.running.iter()).any(|(it, _)| it.0 == index && it.1 >= is_thorough) {
             return;
         }
         if self.running.len() < MAX_RUNNING {
-            self.running
-                .push((index, Box::pin(capture(index, state).finish())));
-            self.newest = index;
+            self.newest = (index, is_thorough);
+            let capture = capture(index, state, Effort::new(is_thorough));
+            self.running.push((self.newest, Box::pin(capture.finish())));
         } else if self.lines.take(now()).is_ok() {
             tracing::warn!(
                 entry = index,
@@ -67,19 +111,19 @@ impl<I: Id> Digests<I> {
 
     /// Drives the digests, and reports the newest one when it is finished.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
-        self.running.retain_mut(|(index, task)| {
+        self.running.retain_mut(|(request, task)| {
             let Poll::Ready(Finished { result, .. }) = task.as_mut().poll(cx) else {
                 return true;
             };
             if let Err(reason) = &result
                 && self.lines.take(now()).is_ok()
             {
-                tracing::warn!(entry = *index, "the state cannot be compared: {reason}");
+                tracing::warn!(entry = request.0, "the state cannot be compared: {reason}");
             }
             match result {
-                _ if *index != self.newest => {}
+                _ if *request != self.newest => {}
                 Ok(digest) => self.client.report_digest(digest),
-                Err(_) => self.client.abstain(*index),
+                Err(_) => self.client.abstain(request.0),
             }
             false
         });

@@ -1,5 +1,7 @@
 //! Refuses a release whose replay of the log does not reach the node's checkpoint, and the setting `accept_mismatch` that overrides it.
 
+use std::sync::Arc;
+
 use crate::raft::history::{Checkpoint, Digest, Mismatch};
 use crate::replica::config::invalid_setting;
 use crate::replica::config::parse::entries;
@@ -15,9 +17,9 @@ pub(in crate::replicated) struct ReplayCheck {
 }
 
 impl ReplayCheck {
-    pub(super) fn new(checkpoint: Checkpoint, way_out: String) -> Self {
+    pub(super) fn new(checkpoint: &Checkpoint, way_out: String) -> Self {
         Self {
-            checkpoint,
+            checkpoint: Arc::clone(checkpoint),
             way_out,
         }
     }
@@ -26,7 +28,7 @@ impl ReplayCheck {
     pub(super) fn judge(&self, found: Result<Digest, String>) -> Result<(), String> {
         let (entry, way_out) = (self.checkpoint.index, &self.way_out);
         match found {
-            Ok(digest) if !digest.reaches(self.checkpoint) => Err(format!(
+            Ok(digest) if !digest.agrees_with(&self.checkpoint) => Err(format!(
                 "this release replays the log to another state at entry {entry} than this node had before its restart. Nothing is \
                  lost: start the release that ran before. To change `apply`, raise `RULES`, and keep the old behavior for the old \
                  rules. To rename a field, keep its stored name with `#[serde(rename)]`. If this release's state is the right one, as \
@@ -68,8 +70,8 @@ impl Acceptance {
     }
 
     /// The check of a replay against this checkpoint, unless its mismatch is accepted.
-    pub(in crate::replicated) fn check(&self, checkpoint: Checkpoint) -> Option<ReplayCheck> {
-        let mismatch = Mismatch::from(checkpoint);
+    pub(in crate::replicated) fn check(&self, checkpoint: &Checkpoint) -> Option<ReplayCheck> {
+        let mismatch = Mismatch::from(&**checkpoint);
         if self.accepted.contains(&mismatch) {
             let name = self.config.name(FIELD);
             tracing::warn!(

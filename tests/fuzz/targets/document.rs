@@ -80,7 +80,9 @@ fn check<T: Serialize + DeserializeOwned + 'static>(data: &[u8]) {
     };
     assert_eq!(to_bytes(&value).ok(), rmp_serde::to_vec_named(&value).ok());
     let draft = Draft::new(&value).unwrap();
-    Specimen::new(&value).unwrap().hashes::<T>().unwrap();
+    let specimen = Specimen::new(&value).unwrap();
+    specimen.fingerprint::<T>().unwrap();
+    specimen.fields::<T>(Some(&|_| true));
     match draft.finish::<T>() {
         Ok(document) => {
             let again = decode::<T>(&document).unwrap();

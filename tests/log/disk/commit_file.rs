@@ -79,13 +79,17 @@ fn the_directory_stays_locked_while_the_commit_index_is_being_written() {
 }
 
 #[test]
-fn the_sample_with_a_checkpoint_is_read_whole_and_written_unchanged() {
-    const SAMPLE: &str = "store/commit_with_history.hex";
-    let [old, new] = [NodeFolder::new(), NodeFolder::new()];
-    drop(Store::open(&old));
-    fs::write(old.join("commit"), sample(SAMPLE)).unwrap();
-    let commit = Store::open(&old).log.recovered().commit.unwrap();
-    assert_eq!(commit.position, LogPosition::new(7, 1_000));
-    Store::open(&new).log.save_commit(commit);
-    assert_sample(SAMPLE, &fs::read(new.join("commit")).unwrap());
+fn the_samples_with_a_checkpoint_are_read_whole_and_written_unchanged() {
+    for name in [
+        "store/commit_with_history.hex",
+        "store/commit_with_fields.hex",
+    ] {
+        let [old, new] = [NodeFolder::new(), NodeFolder::new()];
+        drop(Store::open(&old));
+        fs::write(old.join("commit"), sample(name)).unwrap();
+        let commit = Store::open(&old).log.recovered().commit.unwrap();
+        assert_eq!(commit.position, LogPosition::new(7, 1_000));
+        Store::open(&new).log.save_commit(commit);
+        assert_sample(name, &fs::read(new.join("commit")).unwrap());
+    }
 }

@@ -109,7 +109,7 @@ impl LogStore<u64> for Troubled {
     fn save_commit(&mut self, commit: SavedCommit) {
         let mut trouble = self.trouble.borrow_mut();
         if !trouble.ignores_commit {
-            self.log.save_commit(commit);
+            self.log.save_commit(commit.clone());
             trouble.commit_saved_at.push(Instant::now());
             // The value needs no flush, so it can overtake other writes.
             if let Some(durable) = &mut trouble.durable {

@@ -2,6 +2,7 @@
 
 mod abstentions;
 mod commands;
+mod edits;
 mod false_refusals;
 mod stops;
 mod verdicts;
@@ -59,7 +60,7 @@ async fn order<T: StateMachine<Command = u64>>(group: &mut Group, handle: &Repli
 }
 
 /// Runs the nodes, and lets `alter` change each message. It also gets the sender and the receiver.
-async fn run_with(
+pub(super) async fn run_with(
     group: &mut Group,
     time: Duration,
     mut alter: impl FnMut([u64; 2], &mut RaftMessage<u64>),

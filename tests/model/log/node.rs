@@ -396,11 +396,11 @@ impl Body {
         }
         let newer = self
             .raft
-            .commit_to_save(self.saved_commit)
+            .commit_to_save(&self.saved_commit)
             .filter(|_| bounds.replays);
         Some(Self {
             unmounted: self.unmounted.clone(),
-            saved_commit: newer.unwrap_or(self.saved_commit),
+            saved_commit: newer.unwrap_or_else(|| self.saved_commit.clone()),
             ..Self::start(bounds, self.id(), disk, self.now, self.starts + 1)?
         })
     }
@@ -408,7 +408,7 @@ impl Body {
     /// Takes over the stored commit index, whose entries are then judged as committed.
     fn restore_commit(&mut self, step: &mut Step) {
         let before = self.raft.commit();
-        self.raft.restore_commit(self.saved_commit);
+        self.raft.restore_commit(&self.saved_commit);
         step.sights
             .add_if(Sight::Replayed, self.raft.commit() > before);
         if self.raft.commit() < self.saved_commit.position.index {

@@ -240,9 +240,7 @@ fn digests_are_those_of_earlier_releases_whatever_was_learned() {
     let of_type = |position| {
         (0..6).fold(0, |sum, seed| {
             let value = Any::one(seed, position).1;
-            let fingerprint = Specimen::new(&value)
-                .and_then(|it| it.hashes::<Any>())
-                .map(|it| it.fingerprint);
+            let fingerprint = Specimen::new(&value).and_then(|it| it.fingerprint::<Any>());
             let _ = encode(&value);
             pair(sum, pair(digest(&value), fingerprint.unwrap_or_default()))
         })

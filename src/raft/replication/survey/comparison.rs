@@ -4,6 +4,7 @@
 //! wrong, and because a bug that affects all replicas would otherwise stop the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{MachineView, Replication};
@@ -34,10 +35,14 @@ pub(super) struct Comparison<I> {
     patience: Duration,
     /// The leader's comparisons are enabled.
     is_enabled: bool,
-    own: Option<Digest>,
+    /// The complete hashes have differed in the previous comparison, so this one also compares the fields.
+    pub(super) is_thorough: bool,
+    own: Option<Arc<Digest>>,
     /// A question has named the leader's hash, so a member whose state is equal could answer with it.
     has_offered: bool,
-    digests: BTreeMap<I, u64>,
+    digests: BTreeMap<I, Arc<Digest>>,
+    /// For each digest that can be judged, the complete hash of the first one that it agrees with.
+    hashes: BTreeMap<I, u64>,
     /// The hash of a majority, and whether the states differ without one.
     majority: Option<u64>,
     is_split: bool,
@@ -58,9 +63,11 @@ impl<I: Id> Comparison<I> {
             next: now.checked_add(PAUSE),
             patience: PATIENCE,
             is_enabled: true,
+            is_thorough: false,
             own: None,
             has_offered: false,
             digests: BTreeMap::new(),
+            hashes: BTreeMap::new(),
             majority: None,
             is_split: false,
             is_mixed: false,
@@ -70,14 +77,16 @@ impl<I: Id> Comparison<I> {
         }
     }
 
-    /// Keeps the hash that a member has reported, if it belongs to the chosen entry.
-    pub(super) fn insert(&mut self, id: &I, digest: Option<(u64, u64)>) {
-        let is_due = |it: &(u64, u64)| it.0 == self.index && self.has_offered;
-        // Release 0.2 reports a failed digest as 0, which is also the hash of an empty state.
-        let is_empty = self.own.as_ref().is_some_and(|it| it.fingerprint == 0);
-        if let Some((_, hash)) = digest.filter(|it| is_due(it) && (it.1 != 0 || is_empty)) {
-            self.digests.insert(id.clone(), hash);
+    /// Keeps the digest that a member has reported, if it belongs to the chosen entry.
+    pub(super) fn insert(&mut self, id: &I, digest: Option<Digest>) {
+        if let Some(digest) = digest.filter(|it| it.index == self.index && self.has_offered) {
+            self.digests.insert(id.clone(), Arc::new(digest));
         }
+    }
+
+    /// Whether the leader's state has the hash 0.
+    pub(super) fn is_empty(&self) -> bool {
+        (self.own.as_ref()).is_some_and(|it| it.complete == 0 || it.fingerprint == Some(0))
     }
 
     /// Waits for the leader's own digest, and measures its cost.
@@ -86,8 +95,10 @@ impl<I: Id> Comparison<I> {
         if self.next.is_some() {
             return;
         }
-        self.own = machine.digest.filter(|it| it.index == self.index).cloned();
-        (self.digests).extend(self.own.as_ref().map(|it| (me.clone(), it.fingerprint)));
+        let is_wanted =
+            |it: &&Arc<Digest>| it.index == self.index && (it.is_thorough() || !self.is_thorough);
+        self.own = machine.digest.filter(is_wanted).cloned();
+        (self.digests).extend(self.own.as_ref().map(|it| (me.clone(), Arc::clone(it))));
         let has_failed = machine.failed == self.index && self.index != 0;
         if self.own.is_some() || has_failed || !machine.compares {
             let took = now.saturating_duration_since(self.began);
@@ -110,6 +121,11 @@ impl<I: Id> Comparison<I> {
         let members: BTreeSet<_> = log.members().collect();
         self.digests.retain(|id, _| members.contains(id));
         self.differing.retain(|id, _| members.contains(id));
+        self.classify();
+        if !self.is_thorough && self.hashes.len() < self.digests.len() {
+            // Only thorough digests tell a new field from a wrong state.
+            self.next = self.next.map(|_| now);
+        }
         // With a long `leadership_timeout`, the pause can end before the followers were asked for their finished digests.
         let waited = now.saturating_duration_since(self.began);
         let has_asked = waited >= log.leadership_timeout.saturating_mul(3);
@@ -127,6 +143,10 @@ impl<I: Id> Comparison<I> {
         } else if machine.compares && members.len() > 1 && is_over {
             // No state machine has passed the last entry, and the question leaves before later entries are committed.
             (self.index, self.began, self.next) = (log.last().index, now, None);
+            let mut hashes = self.digests.values().map(|it| it.complete);
+            self.is_thorough = hashes
+                .next()
+                .is_some_and(|first| hashes.any(|it| it != first));
             self.clear();
         }
         self.has_offered = self.own.is_some();
@@ -135,17 +155,33 @@ impl<I: Id> Comparison<I> {
 
     fn clear(&mut self) {
         self.digests.clear();
+        self.hashes.clear();
         (self.own, self.majority) = (None, None);
         (self.is_split, self.is_mixed) = (false, false);
     }
 
-    /// Maps each hash of the leader's state to its fingerprint, and leaves other hashes unchanged.
-    fn normalized(&self, hash: u64) -> u64 {
-        let own = self
-            .own
-            .as_ref()
-            .filter(|own| own.hashes().any(|it| it == hash));
-        own.map_or(hash, |own| own.fingerprint)
+    /// Gives all digests that agree the same hash. One that differs from the leader's gets a hash only if both are thorough.
+    fn classify(&mut self) {
+        let Some(own) = &self.own else {
+            return self.hashes.clear();
+        };
+        let can_be_judged =
+            |it: &Digest| it.complete == own.complete || it.is_thorough() && own.is_thorough();
+        let judged = self.digests.iter().filter(|(_, it)| can_be_judged(it));
+        let hash = |digest: &Digest| {
+            let mut all = [own].into_iter().chain(judged.clone().map(|(_, it)| it));
+            all.find(|it| it.agrees_with(digest))
+                .map_or(digest.complete, |it| it.complete)
+        };
+        self.hashes = judged
+            .clone()
+            .map(|(id, it)| (id.clone(), hash(it)))
+            .collect();
+    }
+
+    /// The complete hash that a member has reported.
+    pub(super) fn hash_of(&self, id: &I) -> Option<u64> {
+        self.digests.get(id).map(|it| it.complete)
     }
 
     /// Call it after [`end_round`](Self::end_round).
@@ -156,11 +192,12 @@ impl<I: Id> Comparison<I> {
         let Some(own) = &self.own else {
             return Verdict::default();
         };
-        let (finding, hash) = match (self.digests.get(id), self.majority) {
+        let (finding, hash) = match (self.hashes.get(id).zip(self.digests.get(id)), self.majority) {
             // Another release may not know that the majority's hash means the same as its own.
-            (Some(hash), Some(majority)) if self.normalized(*hash) == majority => {
-                (Finding::Majority, *hash)
-            }
+            (Some((hash, digest)), Some(majority)) if *hash == majority => (
+                Finding::Majority,
+                digest.fingerprint.unwrap_or(digest.complete),
+            ),
             (Some(_), Some(majority)) => (Finding::Majority, majority.max(Verdict::MIN_HASH)),
             (Some(_), None) if self.is_split => {
                 (Finding::Split, own.complete.max(Verdict::MIN_HASH))
@@ -172,20 +209,17 @@ impl<I: Id> Comparison<I> {
 
     /// Names the members whose digests differ from that of a majority of all members. Without such a majority, it names them all.
     fn judge(&mut self, now: Instant, me: &I, members: &BTreeSet<&I>, is_over: bool) {
-        let index = self.index;
-        let normalized = |(id, hash): (_, &u64)| (id, self.normalized(*hash));
-        let hashes: BTreeMap<&I, u64> = self.digests.iter().map(normalized).collect();
+        let (index, hashes) = (self.index, &self.hashes);
         let count = |hash: u64| hashes.values().filter(|it| **it == hash).count();
         self.majority = hashes
             .values()
             .copied()
             .find(|it| count(*it) * 2 > members.len());
         self.is_split = self.majority.is_none() && hashes.values().min() != hashes.values().max();
-        let agrees =
-            |(id, hash): (&&'_ I, &u64)| (Some(*hash) == self.majority).then(|| (*id).clone());
+        let agrees = |(id, hash): (&I, &u64)| (Some(*hash) == self.majority).then(|| id.clone());
         let majority: Vec<I> = hashes.iter().filter_map(agrees).collect();
         let mut silent = members.clone();
-        silent.retain(|id| !self.digests.contains_key(*id));
+        silent.retain(|id| !hashes.contains_key(*id));
         if majority.is_empty() && !silent.is_empty() {
             // One digest against another does not tell which is wrong, and the third may only be late. So this verdict waits until the
             // end, and does not replace an earlier one.
@@ -194,7 +228,7 @@ impl<I: Id> Comparison<I> {
             }
         }
         let before = self.differing.clone();
-        for id in self.digests.keys() {
+        for id in hashes.keys() {
             if majority.contains(id) {
                 self.differing.remove(id);
             } else {
@@ -239,13 +273,14 @@ mod tests {
             comparison.patience = PATIENCE * 16;
             for index in 1..10 {
                 (comparison.index, comparison.next) = (index, None);
-                let digest = Digest::exact(index, 7);
+                let digest = Arc::new(Digest::exact(index, 7));
                 let machine = MachineView {
                     applied: index,
                     newest: 0,
                     allowed: 0,
                     in_force: 0,
                     compares: true,
+                    is_typed: false,
                     digest: Some(&digest),
                     failed: 0,
                 };

@@ -1,0 +1,40 @@
+//! Notes: what the nodes of a typed state tell each other about their releases.
+//!
+//! A note is an [`AppendEntries`] of term 0, which no leader has, and its parts are the entries. Earlier releases discard it as stale, in
+//! silence and with any codec, whereas a new kind of message would be an error for a codec that is derived from their types.
+
+use super::entry::Batch;
+use super::message::{AppendEntries, RaftMessage};
+
+/// Travels as the term of the entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Topic {
+    /// A question of the survey. Its part says in one byte whether the digest must be thorough, and then names the complete hash that the
+    /// verdict is about, if any. Release 0.2 ignores that part, and reports as usual.
+    Question = 1,
+    /// Replaces the report for such a question.
+    Answer = 2,
+}
+
+impl Topic {
+    /// The entries of a note. `None`: it has no parts.
+    pub(super) fn entries(
+        self,
+        parts: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Option<Batch> {
+        Batch::of_proposals(1, self as u64, parts)
+    }
+
+    /// The message and its entries, if it is a note on this topic.
+    pub(super) fn find<I>(self, message: &RaftMessage<I>) -> Option<(&AppendEntries, &Batch)> {
+        match message {
+            RaftMessage::AppendEntries(note) if note.header.term == 0 => Some((
+                note,
+                note.entries
+                    .as_ref()
+                    .filter(|it| it.term() == self as u64)?,
+            )),
+            _ => None,
+        }
+    }
+}

@@ -118,7 +118,8 @@ impl Draft {
         caught(|| {
             let (digest, has_two_forms) = self.mode.digest_and_forms(&decoded);
             // With equal digests, `decode` finds every field again, unless the stored form is not the one that the digest covers.
-            if digest != self.digest || has_two_forms && check_fields(&self.body, &decoded).is_err()
+            if digest != self.digest
+                || has_two_forms && lost_fields(&self.body, &decoded, 1) != Ok(Vec::new())
             {
                 return Err(explain::change(self, &decoded));
             }
@@ -142,31 +143,61 @@ impl Draft {
 /// # Errors
 /// Fails if the document does not fit the type, or has a field with data that the type would drop.
 pub(crate) fn decode<T: Serialize + DeserializeOwned>(document: &[u8]) -> Result<T, String> {
+    match decode_lossy(document, 1)? {
+        (value, lost) if lost.is_empty() => Ok(value),
+        (_, lost) => Err(describe_loss(&lost)),
+    }
+}
+
+pub(crate) fn describe_loss(fields: &[String]) -> String {
+    let (noun, pronoun) = if fields.len() == 1 {
+        ("field", "its")
+    } else {
+        ("fields", "their")
+    };
+    let names = fields.join("`, `");
+    format!("this release does not know the {noun} `{names}`, and would lose {pronoun} data")
+}
+
+/// Decodes a document, and also returns the names of up to `limit` fields with data that the type has dropped.
+#[inline]
+pub(crate) fn decode_lossy<T: Serialize + DeserializeOwned>(
+    document: &[u8],
+    limit: usize,
+) -> Result<(T, Vec<String>), String> {
     // The limit of `rmp_serde` does not count enums, so a client could overflow the stack with a recursive one.
     if document.len() > MAX_DEPTH {
         records::depth(&mut Cursor::new(document), 1, MAX_DEPTH)?;
     }
     match from_bytes::<T>(document) {
-        Ok(value) => check_fields(document, &value).map(|()| value),
+        Ok(value) => lost_fields(document, &value, limit).map(|lost| (value, lost)),
         Err(error) => {
             let (value, rest) = denied::decode(document, error)?;
-            check_fields(&rest, &value).map(|()| value)
+            lost_fields(&rest, &value, limit).map(|lost| (value, lost))
         }
     }
 }
 
-/// Checks that `value` has lost nothing but default fields of the document that it was decoded from.
-fn check_fields<T: Serialize + DeserializeOwned>(document: &[u8], value: &T) -> Result<(), String> {
+/// Up to `limit` fields that `value` has lost of the document that it was decoded from, apart from default fields.
+fn lost_fields<T: Serialize + DeserializeOwned>(
+    document: &[u8],
+    value: &T,
+    limit: usize,
+) -> Result<Vec<String>, String> {
     // The value has just been decoded, so the stack has room for it. Release 0.1.4 stores values with more than `MAX_LEVELS` options
     // and newtypes, and a node that refused one would stop.
     let again = writer::plain(value, usize::MAX)?;
     // A `MessagePack` value is no prefix of another one, so the body is the same. Or it differs only in the order of its hash maps.
     let is_reordered = || summary(&again).is_some_and(|it| summary(document) == Some(it));
     if document.starts_with(&again) || is_reordered() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     drop(again);
-    unknown::check::<T>(document, writer::draft(value, Mode::Fast, usize::MAX)?)
+    unknown::lost::<T>(
+        document,
+        writer::draft(value, Mode::Fast, usize::MAX)?,
+        limit,
+    )
 }
 
 /// The number of keys and values in an encoded value.

@@ -62,14 +62,14 @@ impl Digest {
 /// A [`Digest`] that a majority has shared, or that the node had when it stopped.
 pub(crate) type Checkpoint = Arc<Digest>;
 
-/// Names a checkpoint for an operator: `INDEX-HASH`. The hash that a replay arrives at is not part of the name, because it changes at
+/// Names a checkpoint or a snapshot for an operator: `INDEX-HASH`. The hash that a replay arrives at is not part of the name, because it changes at
 /// each start if `apply` reads the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(
     not(any(test, feature = "replicated")),
     expect(dead_code, reason = "only `Replicated` checks a replay")
 )]
-pub(crate) struct Mismatch(u64, u64);
+pub(crate) struct Mismatch(pub(crate) u64, pub(crate) u64);
 
 impl From<&Digest> for Mismatch {
     fn from(checkpoint: &Digest) -> Self {

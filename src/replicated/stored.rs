@@ -42,13 +42,24 @@ impl<T: StateMachine> Stored<T> {
     }
 
     pub(super) fn decode(snapshot: &[u8], position: LogPosition) -> Result<Self, String> {
+        Self::decode_dropping(snapshot, position, |loss| Err(undecodable(loss)))
+    }
+
+    /// If the state's type would lose data of the snapshot, `may_drop` gets a description of that loss, and decides.
+    pub(super) fn decode_dropping(
+        snapshot: &[u8],
+        position: LogPosition,
+        may_drop: impl FnOnce(&str) -> Result<(), String>,
+    ) -> Result<Self, String> {
         let (sessions, state) = split(snapshot)?;
         // The sessions come first, because newer rules explain a state that cannot be read.
         let sessions = Sessions::decode(new_sessions(T::RULES).limits(), sessions);
         let sessions = sessions.map_err(|error| error.to_string())?;
-        let state = document::decode(state).map_err(|error| {
-            format!("the state cannot be decoded: {error}: run a release whose types can read it")
-        })?;
+        let (state, lost) =
+            document::decode_lossy(state, usize::MAX).map_err(|error| undecodable(&error))?;
+        if !lost.is_empty() {
+            may_drop(&document::describe_loss(&lost))?;
+        }
         Ok(Self {
             state,
             sessions,
@@ -112,4 +123,10 @@ fn join(sessions: &[u8], mut state: Vec<u8>) -> Bytes {
 
 pub(super) fn unstorable(cause: &str) -> String {
     format!("the state cannot be stored: {cause}")
+}
+
+pub(super) fn undecodable(cause: &str) -> String {
+    format!(
+        "the state cannot be decoded: {cause}: run a release whose types can read it, such as the one that stored it, which loses nothing"
+    )
 }

@@ -534,3 +534,13 @@ fn the_hashes_of_fields_see_a_moved_value_and_stay_few_in_a_tree() {
     ];
     assert_eq!(accounts(5, 6), stored);
 }
+
+#[test]
+fn a_lossy_decode_names_every_field_that_it_drops() {
+    let document = encode(&vec![new("rent", false), new("", true)]).unwrap();
+    let lost = ["memo", "is_open"].map(String::from).to_vec();
+    assert_eq!(
+        decode_lossy(&document, usize::MAX),
+        Ok((vec![OLD, OLD], lost))
+    );
+}

@@ -19,11 +19,12 @@ const POISON: &[u8] = b"\x92\x81\xa1\0\xc3\xa1\0";
 /// Up to this many suspects with the same id are tested one by one. They can belong to different types, of which only some know them.
 const FEW: usize = 16;
 
-/// Checks that `again`, which was decoded from `document`, has lost nothing but default fields.
-pub(super) fn check<T: Serialize + DeserializeOwned>(
+/// The names of up to `limit` fields with data that `again`, which was decoded from `document`, has lost.
+pub(super) fn lost<T: Serialize + DeserializeOwned>(
     document: &[u8],
     again: Draft,
-) -> Result<(), String> {
+    limit: usize,
+) -> Result<Vec<String>, String> {
     // For each place, the sum of its values' hashes in the document, minus the sum of those that came back.
     let mut places: BTreeMap<u64, u64> = BTreeMap::new();
     let end = for_each_field(document, &again.notes.names, |field| {
@@ -37,7 +38,7 @@ pub(super) fn check<T: Serialize + DeserializeOwned>(
     })?;
     places.retain(|_, sum| *sum != 0);
     if places.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let (body, ids) = document.split_at_checked(end).unwrap_or_default();
     let defaults = ids.as_chunks().0.iter().copied().map(u64::from_le_bytes);
@@ -47,15 +48,21 @@ pub(super) fn check<T: Serialize + DeserializeOwned>(
         defaults: defaults.collect(),
         tests: 0,
     };
+    let mut lost = Vec::new();
     while let Some((place, name)) = search.first_field(|it| places.contains_key(&it.place()))? {
         places.remove(&place);
-        search.check_place::<T>(place, &name)?;
+        if search.has_lost_data::<T>(place, &name)? && !lost.contains(&name) {
+            lost.push(name);
+        }
+        if lost.len() >= limit {
+            break;
+        }
     }
-    Ok(())
+    Ok(lost)
 }
 
 struct Search {
-    /// The document, without the default fields that were found to be dropped.
+    /// The document, without the fields that were found to be dropped.
     body: Vec<u8>,
     /// The decoded value, encoded again.
     again: Draft,
@@ -112,14 +119,14 @@ impl Search {
         Ok(by_id)
     }
 
-    fn check_place<T: Serialize + DeserializeOwned>(
+    fn has_lost_data<T: Serialize + DeserializeOwned>(
         &mut self,
         place: u64,
         name: &str,
-    ) -> Result<(), String> {
-        let mut droppable = Vec::new();
+    ) -> Result<bool, String> {
+        let (mut droppable, mut has_lost) = (Vec::new(), false);
         for (id, Suspects { values, is_mixed }) in self.suspects(place)? {
-            if self.defaults.contains(&id) {
+            if has_lost || self.defaults.contains(&id) {
                 droppable.extend(values);
                 continue;
             }
@@ -136,17 +143,19 @@ impl Search {
                     ));
                 }
                 if self.are_ignored::<T>(values) {
-                    return Err(format!(
-                        "this release does not know the field `{name}`, and would lose its data"
-                    ));
+                    has_lost = true;
+                    break;
                 }
+            }
+            if has_lost {
+                droppable.extend(values);
             }
         }
         // The fields inside a dropped field need no test of their own.
         if !droppable.is_empty() && self.are_ignored::<T>(&droppable) {
             self.body = splice(&self.body, droppable, NIL);
         }
-        Ok(())
+        Ok(has_lost)
     }
 
     fn are_ignored<T: Serialize + DeserializeOwned>(&self, values: &[Range<usize>]) -> bool {

@@ -1,4 +1,4 @@
-//! Refuses a release whose replay of the log does not reach the node's checkpoint, and the setting `accept_mismatch` that overrides it.
+//! Refuses a release whose replay does not reach the node's checkpoint or that would drop data, and the setting that overrides both.
 
 use std::sync::Arc;
 
@@ -6,35 +6,37 @@ use crate::raft::history::{Checkpoint, Digest, Mismatch};
 use crate::replica::config::invalid_setting;
 use crate::replica::config::parse::entries;
 use crate::replica::{ReplicaConfig, ReplicaError};
+use crate::replicated::stored::undecodable;
 
 const FIELD: &str = "accept_mismatch";
 
+const NONDETERMINISM: &str = "`apply` is not deterministic, as when it reads the clock or a setting, or sums floats in the order of a hash map";
+
 #[derive(Debug)]
-pub(in crate::replicated) struct ReplayCheck {
+pub(super) struct ReplayCheck {
     pub(super) checkpoint: Checkpoint,
     /// How an operator accepts a mismatch.
     way_out: String,
 }
 
 impl ReplayCheck {
-    pub(super) fn new(checkpoint: &Checkpoint, way_out: String) -> Self {
-        Self {
-            checkpoint: Arc::clone(checkpoint),
-            way_out,
-        }
-    }
-
     /// Fails if the replayed state is known to be another one.
     pub(super) fn judge(&self, found: Result<Digest, String>) -> Result<(), String> {
         let (entry, way_out) = (self.checkpoint.index, &self.way_out);
         match found {
-            Ok(digest) if !digest.agrees_with(&self.checkpoint) => Err(format!(
-                "this release replays the log to another state at entry {entry} than this node had before its restart. Nothing is \
-                 lost: start the release that ran before. To change `apply`, raise `RULES`, and keep the old behavior for the old \
-                 rules. To rename a field, keep its stored name with `#[serde(rename)]`. If this release's state is the right one, as \
-                 when you roll back a faulty `apply`, or after you have renamed a field and raised `RULES`, {way_out}"
+            Ok(digest) if digest.agrees_with(&self.checkpoint) => Ok(()),
+            Ok(digest) if digest.executable == self.checkpoint.executable => Err(format!(
+                "this node replays the log to another state at entry {entry} than it had before its restart, although it runs the \
+                 same executable. So {NONDETERMINISM}. Nothing is lost, because the log has every command. If a setting has changed, \
+                 change it back. Otherwise deploy a deterministic `apply`, and {way_out}"
             )),
-            Ok(_) => Ok(()),
+            Ok(_) => Err(format!(
+                "this release replays the log to another state at entry {entry} than this node had before its restart. Either it has \
+                 changed `apply` or a type, or {NONDETERMINISM}. Nothing is lost: start the release that ran before. To change \
+                 `apply`, raise `RULES`, and keep the old behavior for the old rules. To rename a field, keep its stored name with \
+                 `#[serde(rename)]`. If this release's state is the right one, as when you have rolled back a faulty `apply`, made it \
+                 deterministic, or renamed a field and raised `RULES`, {way_out}"
+            )),
             Err(reason) => {
                 tracing::warn!(entry, "the replay of the log cannot be checked: {reason}");
                 Ok(())
@@ -43,10 +45,11 @@ impl ReplayCheck {
     }
 }
 
-/// The mismatches that an operator has accepted. Each names one checkpoint, which the node then drops, so the setting can stay.
-#[derive(Debug)]
+/// The mismatches that an operator has accepted. Each names one checkpoint or snapshot, so the setting can stay.
+#[derive(Debug, Default)]
 pub(in crate::replicated) struct Acceptance {
-    config: ReplicaConfig,
+    /// `None` for a node from `Raft::replicate`, which has no such setting.
+    config: Option<Box<ReplicaConfig>>,
     accepted: Vec<Mismatch>,
 }
 
@@ -65,24 +68,61 @@ impl Acceptance {
         let entries = entries(&text);
         Ok(Self {
             accepted: entries.into_iter().map(parse).collect::<Result<_, _>>()?,
-            config: config.clone(),
+            config: Some(Box::new(config.clone())),
         })
     }
 
     /// The check of a replay against this checkpoint, unless its mismatch is accepted.
-    pub(in crate::replicated) fn check(&self, checkpoint: &Checkpoint) -> Option<ReplayCheck> {
+    pub(super) fn check(&self, checkpoint: &Checkpoint) -> Option<ReplayCheck> {
         let mismatch = Mismatch::from(&**checkpoint);
-        if self.accepted.contains(&mismatch) {
-            let name = self.config.name(FIELD);
+        if let Some(name) = self.accepting(mismatch) {
             tracing::warn!(
                 "{name} names {mismatch}, so this node accepts the state that this release replays, without a check"
             );
             return None;
         }
-        // Nodes that share their settings may still need the other values.
+        Some(ReplayCheck {
+            checkpoint: Arc::clone(checkpoint),
+            way_out: self.line(mismatch).map_or_else(
+                || "move the file `commit` out of this node's directory".to_owned(),
+                |line| format!("accept it with {line}"),
+            ),
+        })
+    }
+
+    /// Fails unless the `loss` of data from the snapshot that ends at `index` is accepted. Its value accepts no other loss.
+    pub(super) fn check_loss(&self, index: u64, snapshot: &[u8], loss: &str) -> Result<(), String> {
+        let [snapshot, fields] =
+            [snapshot, loss.as_bytes()].map(|it| u64::from(crc32fast::hash(it)));
+        let mismatch = Mismatch(index, snapshot << 32 | fields);
+        if let Some(name) = self.accepting(mismatch) {
+            tracing::warn!(
+                "{name} names {mismatch}, so this node loads the snapshot although {loss}"
+            );
+            return Ok(());
+        }
+        let error = undecodable(loss);
+        Err(match self.line(mismatch) {
+            Some(line) => format!(
+                "{error}. To drop that data and keep the rest, as when you roll back a new field, set {line}"
+            ),
+            None => error,
+        })
+    }
+
+    /// The name of the setting, if it has this mismatch.
+    fn accepting(&self, mismatch: Mismatch) -> Option<String> {
+        let config = self
+            .config
+            .as_ref()
+            .filter(|_| self.accepted.contains(&mismatch));
+        config.map(|it| it.name(FIELD))
+    }
+
+    /// The setting with this mismatch added. Nodes that share their settings may still need the other values.
+    fn line(&self, mismatch: Mismatch) -> Option<String> {
         let all = self.accepted.iter().chain([&mismatch]);
         let all: Vec<_> = all.map(Mismatch::to_string).collect();
-        let way_out = format!("accept it with {}", self.config.line(FIELD, &all.join(",")));
-        Some(ReplayCheck::new(checkpoint, way_out))
+        Some(self.config.as_ref()?.line(FIELD, &all.join(",")))
     }
 }

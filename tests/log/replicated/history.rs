@@ -6,6 +6,7 @@ mod edits;
 mod false_refusals;
 mod stops;
 mod verdicts;
+mod ways_out;
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -115,7 +116,7 @@ async fn refuse<T: StateMachine>(group: &mut Group, id: u64, mut store: Troubled
     );
     let error = group.failures.pop().unwrap().1.to_string();
     assert!(
-        error.contains("start the release that ran before"),
+        error.contains("start the release that ran before") && error.contains("not deterministic"),
         "{error}"
     );
     let mut store = group.stores.remove(&id).unwrap();

@@ -151,6 +151,9 @@ pub(crate) enum Standing {
     Trusted,
     /// The state may be wrong. It gets no checkpoint and no snapshot, so that a rollback can rebuild the right one from the log.
     Doubted,
+    /// The node has joined a cluster with an empty log, so it has had no checkpoint, and no majority has shared its state yet. It is
+    /// treated as doubted, and is not ready.
+    Unconfirmed,
     /// A majority has another state, so this one must also serve nobody.
     Outvoted,
 }

@@ -126,6 +126,8 @@ pub(super) struct Surveyor<I> {
     newest: u32,
     /// The state machine is that of a typed state.
     pub(super) is_typed: bool,
+    /// The node has started without a log or a vote, and has not joined a cluster yet.
+    pub(super) is_new: bool,
     /// The entry for which the state machine was asked for a digest, or 0 while the leader wants none.
     requested: u64,
     /// When to repeat that request, whose digest has failed.
@@ -145,10 +147,23 @@ impl<I: Id> Surveyor<I> {
             shared,
             newest,
             is_typed: false,
+            is_new: false,
             requested: 0,
             retry_at: None,
             history: History::default(),
             is_judged: false,
+        }
+    }
+
+    /// A node that joins a cluster replays its history through an `apply` that nothing has checked. A founder has no history to change.
+    #[cold]
+    fn note_joining(&mut self, log: &Replication<I>) {
+        let hard_state = log.state().hard_state();
+        if hard_state.membership().is_founded() {
+            self.is_new = false;
+            if !(hard_state.membership()).has_vote(log.election().node_id(), hard_state.disk()) {
+                self.history.standing = self.history.standing.max(Standing::Unconfirmed);
+            }
         }
     }
 
@@ -166,6 +181,9 @@ impl<I: Id> Surveyor<I> {
         self.shared.term.store(log.state().term(), SeqCst);
         let cluster_id = log.state().hard_state().membership().cluster_id;
         self.shared.cluster_id.store(cluster_id, SeqCst);
+        if self.is_new {
+            self.note_joining(log);
+        }
         let digest = self.shared.digest.borrow();
         let machine = MachineView {
             applied,
@@ -178,6 +196,7 @@ impl<I: Id> Surveyor<I> {
             in_force: self.shared.in_force.load(SeqCst),
             compares: !self.shared.skips_digests.load(SeqCst),
             is_typed: self.is_typed,
+            is_unconfirmed: self.history.standing == Standing::Unconfirmed,
             digest: digest.as_ref(),
             failed: self.shared.failed.load(SeqCst),
         };
@@ -190,7 +209,13 @@ impl<I: Id> Surveyor<I> {
         }
         // No comparison would ever clear a node that is left alone, or that was restarted under a leader that judges nobody.
         let is_stranded = verdict == Verdict::NEVER && !self.is_judged;
-        if !machine.compares || log.state().voters().len() <= 1 || is_stranded {
+        let is_alone = match log.state().voters() {
+            [voter] => {
+                voter == log.election().node_id() || self.history.standing != Standing::Unconfirmed
+            }
+            voters => voters.is_empty(),
+        };
+        if !machine.compares || is_alone || is_stranded {
             self.history.standing = Standing::Trusted;
         }
         let is_doubted = self.history.standing != Standing::Trusted;

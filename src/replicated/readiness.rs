@@ -1,5 +1,7 @@
 //! The answers of a [`ReplicatedHandle`] to a readiness probe.
 
+use std::sync::atomic::Ordering;
+
 use super::{ReplicatedHandle, RequestError, StateMachine};
 use crate::runtime::clock::now;
 
@@ -7,8 +9,12 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// Returns `true` if requests to this node can succeed, and the next node may be restarted or replaced. Use it for a readiness
     /// probe.
     ///
-    /// A node is ready if it has [caught up](Self::is_caught_up) and is a voter. A new node, or one with a new disk, therefore becomes ready
-    /// when `<id> is now a voter` is logged.
+    /// A node is ready if it has [caught up](Self::is_caught_up) and is a voter. After its start, it also waits for two things, and logs a
+    /// warning if that takes more than 30 s:
+    ///
+    /// - If it has joined with an empty log, a majority must [have the same state](super#how-replicas-are-compared). So a release
+    ///   with a changed `apply` stops a rollout onto new disks at the first node.
+    /// - If voters are being removed, that must finish, because the next restart could leave too few of them for a quorum.
     ///
     /// A node stops being ready if it has been without a leader, has not been polled, or has been
     /// stuck at one command for 4 s. So it stays ready during an ordinary failover, but not in a partition. A follower is also not
@@ -21,7 +27,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// `publishNotReadyAddresses` on the Service through which the nodes find each other.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.is_caught_up() && {
+        self.is_caught_up() && self.shared.clearance.load(Ordering::Relaxed) && {
             let activity = self.shared.activity.borrow();
             activity.is_voter && !activity.is_outvoted && !activity.is_stalled(now())
         }

@@ -1,5 +1,5 @@
 use super::Finding::{Majority, Pending, Split};
-use super::Standing::{Doubted, Outvoted, Trusted};
+use super::Standing::{Doubted, Outvoted, Trusted, Unconfirmed};
 use super::*;
 
 const OTHER: u64 = 0x400;
@@ -26,6 +26,10 @@ fn a_verdict_decides_the_standing_and_the_checkpoint() {
         (Trusted, Split, OTHER, false, true, Doubted, old),
         (Trusted, Split, OTHER, false, false, Trusted, old),
         (Outvoted, Split, OTHER, true, false, Outvoted, old),
+        (Unconfirmed, Majority, 0x202, false, true, Trusted, new),
+        (Unconfirmed, Majority, OTHER, true, false, Outvoted, None),
+        (Unconfirmed, Majority, OTHER, false, true, Unconfirmed, old),
+        (Unconfirmed, Split, OTHER, true, false, Unconfirmed, old),
         (Trusted, Pending, OTHER, true, false, Trusted, old),
         (Outvoted, Pending, 0x202, true, false, Outvoted, old),
     ] {

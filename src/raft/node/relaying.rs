@@ -59,8 +59,13 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Gives this node a relay, which replaces any earlier one.
     pub(crate) fn start_relay(&mut self) -> RelayPorts {
         let (relay, ports) = Relay::new(seed(), now(), &self.core);
+        let hard_state = self.state().hard_state();
+        let has_vote = hard_state
+            .membership()
+            .has_vote(self.node_id(), hard_state.disk());
         if let Some(surveyor) = &mut self.surveyor {
             surveyor.is_typed = true;
+            surveyor.is_new = self.core.last().index == 0 || !has_vote;
         }
         let is_founded = self.state().hard_state().membership().is_founded();
         self.relaying = Some(Box::new(Relaying {
@@ -126,6 +131,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     /// Answers reads, and carries out a stop that has waited for the relay.
     pub(super) fn relay_reads(&mut self, now: Instant, cx: &mut Context<'_>) {
+        let standing = self.history().standing;
         let Some(relaying) = &mut self.relaying else {
             return;
         };
@@ -138,6 +144,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let (applied, is_holding) = (self.applied.get(), relaying.is_holding);
         let unflushed_since = self.flusher.unflushed_since();
         (relaying.relay).record_activity(now, &self.core, applied, is_holding, unflushed_since);
+        relaying.relay.update_clearance(now, &self.core, standing);
         relaying.relay.end_requests_if_removed(&self.core, cx);
         if relaying.is_stop_deferred && relaying.relay.close(now, &mut self.core) {
             relaying.is_stop_deferred = false;

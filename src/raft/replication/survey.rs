@@ -42,6 +42,8 @@ pub(in crate::raft) struct MachineView<'a> {
     pub(in crate::raft) in_force: u32,
     pub(in crate::raft) compares: bool,
     pub(in crate::raft) is_typed: bool,
+    /// The node is not ready until a majority has shared its state.
+    pub(in crate::raft) is_unconfirmed: bool,
     pub(in crate::raft) digest: Option<&'a Arc<Digest>>,
     /// The entry whose digest has failed, or 0.
     pub(in crate::raft) failed: u64,
@@ -116,6 +118,7 @@ impl<I: Id> Survey<I> {
             if (answer.header.term, answer.header.round) == (leading.term, leading.round) {
                 leading.allowed.insert(from.clone(), answer.rules);
             }
+            leading.comparison.hurry(from, answer.is_unconfirmed);
             leading.comparison.insert(from, answer.digest);
             return true;
         }
@@ -164,7 +167,7 @@ impl<I: Id> Survey<I> {
         if let Some((leader, header)) = self.question.take() {
             let (rules, digest) = (machine.rules(), machine.digest.map(Arc::as_ref));
             let answer = match self.is_thorough {
-                Some(_) => answer::note(header, rules, digest),
+                Some(_) => answer::note(header, rules, digest, machine.is_unconfirmed),
                 None => answer::report(header, rules, digest, self.verdict),
             };
             self.outbox = vec![(leader, answer)];

@@ -4,6 +4,7 @@ mod abstentions;
 mod commands;
 mod edits;
 mod false_refusals;
+mod new_disks;
 mod stops;
 mod verdicts;
 mod ways_out;

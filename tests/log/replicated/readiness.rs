@@ -322,6 +322,41 @@ async fn another_node_may_go_as_soon_as_a_node_with_a_new_disk_is_ready() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn another_node_may_restart_as_soon_as_a_node_that_removes_dead_voters_is_ready() {
+    // The last list also has a node that never starts.
+    for list in [&[1, 2, 3][..], &[1, 2, 3, 6]] {
+        let mut group = Group::new(5, LogLimits::default());
+        let banks = [1, 2, 3, 4, 5].map(|id| start::<Bank>(&mut group, id));
+        group.until(banks[0].write(deposit(1))).await.unwrap();
+        group.nodes.retain(|id, _| *id <= 3);
+        group.run(ms(1_000)).await;
+        let leader = group.leader().unwrap();
+        let (id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        for node in group.nodes.values() {
+            node.store().trouble.borrow_mut().flush_time = ms(30);
+        }
+        let store = group.nodes.remove(&id).unwrap().into_store();
+        group
+            .nodes
+            .insert(id, Raft::new(config(id, 5), short_log(), store).unwrap());
+        let bank = start::<Bank>(&mut group, id);
+        set_nodes(&mut group, id, list);
+        let ready = async {
+            while !bank.is_ready() {
+                assert!(
+                    banks[leader as usize - 1].is_ready(),
+                    "running nodes keep serving"
+                );
+                tokio::time::sleep(ms(1)).await;
+            }
+        };
+        group.until(ready).await;
+        group.nodes.remove(&next);
+        assert_eq!(group.until(bank.write(deposit(1))).await, Ok(2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_disk_waits_for_a_lagging_voter_but_not_for_an_absent_node_and_says_so() {
     let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
     let (mut group, [leader, lagging, id], [bank, ..]) = three::<Bank>(LogLimits::default()).await;

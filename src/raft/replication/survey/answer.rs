@@ -1,7 +1,7 @@
 //! A member's response to a question of the survey, in both of its forms.
 //!
 //! A leader with a typed state gets a [note](crate::raft::note), because a [`Report`] has room for only one hash. The note's previous
-//! position is the term and the index of the digest, and its commit index is the rules.
+//! position is the term and the index of the digest, and its commit index is the rules and [`IS_UNCONFIRMED`].
 //! Its part is empty if there is no digest. Otherwise it has the complete hash, and for a thorough digest also the fingerprint and the fields.
 
 use bytes::{Buf, BufMut};
@@ -11,7 +11,14 @@ use crate::raft::message::{AppendEntries, LogHeader, RaftMessage, Report};
 use crate::raft::note::Topic;
 use crate::types::message::LogPosition;
 
-pub(super) fn note<I>(header: LogHeader, rules: u32, digest: Option<&Digest>) -> RaftMessage<I> {
+const IS_UNCONFIRMED: u64 = 1 << 32;
+
+pub(super) fn note<I>(
+    header: LogHeader,
+    rules: u32,
+    digest: Option<&Digest>,
+    is_unconfirmed: bool,
+) -> RaftMessage<I> {
     let mut part = Vec::new();
     if let Some(digest) = digest {
         part.put_u64_le(digest.complete);
@@ -23,7 +30,7 @@ pub(super) fn note<I>(header: LogHeader, rules: u32, digest: Option<&Digest>) ->
     RaftMessage::AppendEntries(AppendEntries::new(
         LogHeader { term: 0, ..header },
         LogPosition::new(header.term, digest.map_or(0, |it| it.index)),
-        rules.into(),
+        u64::from(rules) | if is_unconfirmed { IS_UNCONFIRMED } else { 0 },
         Topic::Answer.entries([part]),
     ))
 }
@@ -46,6 +53,7 @@ pub(super) fn report<I>(
 pub(super) struct Answer {
     pub(super) header: LogHeader,
     pub(super) rules: u32,
+    pub(super) is_unconfirmed: bool,
     pub(super) digest: Option<Digest>,
 }
 
@@ -63,6 +71,7 @@ impl Answer {
             return Some(Self {
                 header: report.header,
                 rules: report.rules,
+                is_unconfirmed: false,
                 digest: digest.map(|(index, hash)| Digest::exact(index, hash)),
             });
         }
@@ -83,8 +92,46 @@ impl Answer {
                 term,
                 ..note.header
             },
-            rules: note.commit.try_into().ok()?,
+            rules: note.commit as u32,
+            is_unconfirmed: note.commit & IS_UNCONFIRMED != 0,
             digest,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_keeps_its_format_and_a_truncated_one_has_no_thorough_digest() {
+        let part = [&7_u64.to_le_bytes()[..], &8_u64.to_le_bytes(), &[1; 21]].concat();
+        let message = |part: &[u8]| {
+            let (header, previous) = (LogHeader::new(0, 4), LogPosition::new(3, 9));
+            let entries = crate::raft::Batch::of_proposals(1, 2, [part]);
+            RaftMessage::<u8>::AppendEntries(AppendEntries::new(
+                header,
+                previous,
+                1 << 32 | 2,
+                entries,
+            ))
+        };
+        let answer = Answer::read(&message(&part), || false).unwrap();
+        let digest = answer.digest.unwrap();
+        assert_eq!((answer.header, answer.rules), (LogHeader::new(3, 4), 2));
+        assert_eq!(
+            (digest.index, digest.complete, digest.fingerprint),
+            (9, 7, Some(8))
+        );
+        assert_eq!(
+            note(answer.header, 2, Some(&digest), answer.is_unconfirmed),
+            message(&part)
+        );
+        for len in (0..part.len()).filter(|len| *len != 16) {
+            let digest = Answer::read(&message(&part[..len]), || false)
+                .unwrap()
+                .digest;
+            assert!(digest.is_none_or(|it| !it.is_thorough()), "{len}");
+        }
     }
 }

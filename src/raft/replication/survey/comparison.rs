@@ -48,6 +48,8 @@ pub(super) struct Comparison<I> {
     is_split: bool,
     /// A member has had newer rules than the active ones during this comparison.
     pub(super) is_mixed: bool,
+    /// The members that wait for their first verdict, and for which a pause was cut short.
+    hurried: BTreeSet<I>,
     /// Each with the entry at which it was noticed.
     differing: BTreeMap<I, u64>,
     /// `differing` has changed since the last line. A state that differs only now and then changes it in every round.
@@ -71,6 +73,7 @@ impl<I: Id> Comparison<I> {
             majority: None,
             is_split: false,
             is_mixed: false,
+            hurried: BTreeSet::new(),
             differing: BTreeMap::new(),
             owes_line: false,
             lines: LineBudget::default(),
@@ -81,6 +84,15 @@ impl<I: Id> Comparison<I> {
     pub(super) fn insert(&mut self, id: &I, digest: Option<Digest>) {
         if let Some(digest) = digest.filter(|it| it.index == self.index && self.has_offered) {
             self.digests.insert(id.clone(), Arc::new(digest));
+        }
+    }
+
+    /// Ends the pause once for a member that is not ready without a verdict. After a large digest, the pause lasts for minutes.
+    pub(super) fn hurry(&mut self, id: &I, is_unconfirmed: bool) {
+        if !is_unconfirmed {
+            self.hurried.remove(id);
+        } else if self.next.is_some() && self.hurried.insert(id.clone()) {
+            self.next = Some(self.began);
         }
     }
 
@@ -120,6 +132,7 @@ impl<I: Id> Comparison<I> {
     ) -> u64 {
         let members: BTreeSet<_> = log.members().collect();
         self.digests.retain(|id, _| members.contains(id));
+        self.hurried.retain(|id| members.contains(id));
         self.differing.retain(|id, _| members.contains(id));
         self.classify();
         if !self.is_thorough && self.hashes.len() < self.digests.len() {
@@ -281,6 +294,7 @@ mod tests {
                     in_force: 0,
                     compares: true,
                     is_typed: false,
+                    is_unconfirmed: false,
                     digest: Some(&digest),
                     failed: 0,
                 };

@@ -4,7 +4,10 @@
 //! silence and with any codec, whereas a new kind of message would be an error for a codec that is derived from their types.
 
 use super::entry::Batch;
-use super::message::{AppendEntries, RaftMessage};
+use super::message::{AppendEntries, LogHeader, RaftMessage};
+use super::replication::Replication;
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
 
 /// Travels as the term of the entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +17,12 @@ pub(super) enum Topic {
     Question = 1,
     /// Replaces the report for such a question.
     Answer = 2,
+    /// Names the sender's release. An empty part says that the sender is stopping.
+    Greeting = 3,
+    /// Commands that the receiver is asked to decode.
+    Samples = 4,
+    /// For each of those commands, whether it was decoded.
+    Findings = 5,
 }
 
 impl Topic {
@@ -23,6 +32,25 @@ impl Topic {
         parts: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Option<Batch> {
         Batch::of_proposals(1, self as u64, parts)
+    }
+
+    /// A note that belongs to no term. `number` travels as the commit index.
+    pub(super) fn note<I: Id>(
+        self,
+        log: &Replication<I>,
+        number: u64,
+        parts: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> RaftMessage<I> {
+        let header = LogHeader {
+            term: 0,
+            ..log.header()
+        };
+        RaftMessage::AppendEntries(AppendEntries::new(
+            header,
+            LogPosition::default(),
+            number,
+            self.entries(parts),
+        ))
     }
 
     /// The message and its entries, if it is a note on this topic.

@@ -1,13 +1,30 @@
 //! Identifies the program that a node runs, so that nodes can tell whether two runs have the same code.
 
 use std::any::TypeId;
+use std::env::consts::{ARCH, OS};
 use std::fs::File;
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::sync::LazyLock;
 
+use super::StateMachine;
+use crate::raft::relay::Release;
+
 /// How much of each end of the file is read. The headers there have the linker's build id and the sizes of all sections.
 const END_LEN: u64 = 64 << 10;
+
+pub(super) fn release<T: StateMachine>() -> Release {
+    let library = if cfg!(target_env = "musl") {
+        "musl"
+    } else {
+        ""
+    };
+    Release {
+        executable: id::<T>(),
+        platform: crc32fast::hash([ARCH, OS, library].concat().as_bytes()),
+        rules: T::RULES,
+    }
+}
 
 /// Equal in two processes only if they run the same executable with the same type of state. It is never 0.
 pub(super) fn id<T: 'static>() -> u64 {
@@ -19,7 +36,10 @@ pub(super) fn id<T: 'static>() -> u64 {
     hasher.finish().max(1)
 }
 
-#[expect(clippy::disallowed_methods, reason = "runs once per process")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "runs once, before the first node starts"
+)]
 fn hash_file() -> io::Result<u64> {
     // On Linux, this link still leads to the running file after a deployment has replaced it.
     let mut file =

@@ -14,7 +14,7 @@ use super::oversight::Oversight;
 use super::replay::Replay;
 use crate::raft::client::ClientRequest;
 use crate::raft::message::RaftMessage;
-use crate::raft::relay::{Relay, RelayPorts};
+use crate::raft::relay::{Decode, Relay, RelayPorts, Release};
 use crate::raft::session::SessionError;
 use crate::raft::store::{LogStore, SavedCommit};
 use crate::runtime::clock::{now, seed};
@@ -57,8 +57,8 @@ pub(super) fn refuse_proposal<I>(request: ClientRequest<I>) -> Option<ClientRequ
 
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Gives this node a relay, which replaces any earlier one.
-    pub(crate) fn start_relay(&mut self) -> RelayPorts {
-        let (relay, ports) = Relay::new(seed(), now(), &self.core);
+    pub(crate) fn start_relay(&mut self, release: Release, decode: Decode) -> RelayPorts {
+        let (relay, ports) = Relay::new(seed(), now(), &self.core, release, decode);
         let hard_state = self.state().hard_state();
         let has_vote = hard_state
             .membership()
@@ -93,7 +93,14 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         from: &I,
         message: &RaftMessage<I>,
     ) -> bool {
-        if self.relaying.is_some() && !self.screen(from, message) {
+        let Some(relaying) = &mut self.relaying else {
+            return false;
+        };
+        if relaying.relay.receive_note(now, &self.core, from, message) {
+            self.pass_notes();
+            return true;
+        }
+        if !self.screen(from, message) {
             return true;
         }
         let relaying = self.relaying.as_mut().filter(|it| !it.is_holding);
@@ -120,6 +127,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         if let Some(relaying) = &mut self.relaying {
             relaying.is_holding = must_wait || relaying.oversight.holds_requests;
             relaying.relay.poll_reports(now, &mut self.core, cx);
+            relaying.relay.greet_members(now, &self.core);
             if !relaying.is_holding {
                 relaying
                     .relay
@@ -155,7 +163,15 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         if !self.sink.is_open() {
             self.end_drain_if_idle(now);
         }
+        self.pass_notes();
         self.save_commit_if_due(now);
+    }
+
+    #[inline]
+    fn pass_notes(&mut self) {
+        if let (Some(relaying), Some(surveyor)) = (&mut self.relaying, &mut self.surveyor) {
+            relaying.relay.take_notes(&mut surveyor.survey.notes);
+        }
     }
 
     /// Returns whether a stop must wait for the relay. A job that may drain keeps the relay open, because it may still write.

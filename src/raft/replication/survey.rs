@@ -9,7 +9,7 @@
 mod answer;
 mod comparison;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -70,6 +70,8 @@ pub(in crate::raft) struct Survey<I> {
     is_thorough: Option<bool>,
     /// At most one message per member.
     outbox: Vec<(I, RaftMessage<I>)>,
+    /// The relay's notes. They leave with the survey's own, because no note may queue behind the log's bulk data.
+    pub(in crate::raft) notes: VecDeque<(I, RaftMessage<I>)>,
 }
 
 #[derive(Debug)]
@@ -97,6 +99,7 @@ impl<I: Id> Survey<I> {
             judged: None,
             is_thorough: None,
             outbox: Vec::new(),
+            notes: VecDeque::new(),
         }
     }
 
@@ -129,7 +132,7 @@ impl<I: Id> Survey<I> {
                     term,
                     ..question.header
                 };
-                if log.admit(header).is_err() || log.state().leader() != Some(from) {
+                if term == 0 || log.admit(header).is_err() || log.state().leader() != Some(from) {
                     return false;
                 }
                 self.question = Some((
@@ -206,7 +209,7 @@ impl<I: Id> Survey<I> {
     }
 
     pub(in crate::raft) fn poll_output(&mut self) -> Option<MsgRouter<I, RaftMessage<I>>> {
-        let (to, message) = self.outbox.pop()?;
+        let (to, message) = self.outbox.pop().or_else(|| self.notes.pop_front())?;
         Some(MsgRouter::ToNode(to, message))
     }
 
@@ -340,7 +343,7 @@ impl<I: Id> Leading<I> {
 
 impl<I: Id> Replication<I> {
     /// Voters, learners and nodes that are about to join, some of them twice.
-    fn members(&self) -> impl Iterator<Item = &I> {
+    pub(in crate::raft) fn members(&self) -> impl Iterator<Item = &I> {
         let state = self.state();
         state
             .voters()

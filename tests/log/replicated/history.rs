@@ -1,10 +1,12 @@
 //! A restart or a new release never changes what was acknowledged.
 
 mod abstentions;
+mod canaries;
 mod commands;
 mod edits;
 mod false_refusals;
 mod new_disks;
+mod rollouts;
 mod stops;
 mod verdicts;
 mod ways_out;

@@ -113,11 +113,13 @@ async fn a_rolling_update_adds_fields_without_an_error_and_can_be_rolled_back() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_would_drop_a_field_stops_and_continues_after_its_upgrade() {
+async fn a_node_that_was_down_and_would_drop_a_field_stops_and_continues_after_its_upgrade() {
     let (mut group, [first, second, old], _) = three::<Bank>(short_log()).await;
     let store = group.nodes[&old].store().shared();
+    let away = group.nodes.remove(&old).unwrap().into_store();
     let [new, _] = [first, second].map(|id| upgrade(&mut group, id));
     assert_eq!(group.until(new.write(with_fee(7))).await, Ok(1));
+    restart::<Bank>(&mut group, old, away);
     group.run(ms(500)).await;
     let [(id, error)] = &group.failures[..] else {
         panic!("{:?}", group.failures)

@@ -14,14 +14,14 @@ use crate::ms;
 use crate::replicated::{short_log, start, three};
 
 thread_local! {
-    static FAILS: Cell<bool> = const { Cell::new(false) };
+    pub(super) static FAILS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Like `Orders`, but it cannot be encoded while [`FAILS`] is set.
 #[derive(Default, Serialize, Deserialize)]
-struct Flaky<const MIN: u64> {
+pub(super) struct Flaky<const MIN: u64> {
     #[serde(serialize_with = "unless_failing")]
-    amounts: Vec<u64>,
+    pub(super) amounts: Vec<u64>,
 }
 
 fn unless_failing<S: Serializer>(amounts: &[u64], to: S) -> Result<S::Ok, S::Error> {

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 
+use streamraft::Message;
 use streamraft::raft::{LogLimits, LogStore, MemoryLog, Raft};
 use tokio::time::{Instant, sleep};
 
@@ -46,13 +47,19 @@ async fn a_node_that_knows_of_no_commit_stores_no_commit_index() {
 async fn the_stored_commit_index_never_passes_the_flushed_entries() {
     // A note stops the follower, whose release does not know that command.
     for last in [deposit(1), Command::Note(String::new())] {
-        let (mut group, [_, id, _], [bank, ..]) = three::<Bank>(LogLimits::default()).await;
+        let (mut group, [leader, id, _], [bank, ..]) = three::<Bank>(LogLimits::default()).await;
         start::<NewBank>(&mut group, id);
         let trouble = Rc::clone(&group.nodes[&id].store().trouble);
         trouble.borrow_mut().durable = Some(MemoryLog::new());
         group.until(bank.write(deposit(1))).await.unwrap();
         trouble.borrow_mut().stalls = true;
         group.until(bank.write(deposit(1))).await.unwrap();
+        // Otherwise the leader would refuse the note.
+        group
+            .nodes
+            .get_mut(&leader)
+            .unwrap()
+            .on_receive(id, Message::disconnected(false).into());
         group.until(bank.write(last)).await.unwrap();
         group.run(ms(300)).await;
         group.nodes.clear();

@@ -207,10 +207,9 @@ impl<I: Id> Comparison<I> {
         };
         let (finding, hash) = match (self.hashes.get(id).zip(self.digests.get(id)), self.majority) {
             // Another release may not know that the majority's hash means the same as its own.
-            (Some((hash, digest)), Some(majority)) if *hash == majority => (
-                Finding::Majority,
-                digest.fingerprint.unwrap_or(digest.complete),
-            ),
+            (Some((hash, digest)), Some(majority)) if *hash == majority => {
+                (Finding::Majority, digest.complete)
+            }
             (Some(_), Some(majority)) => (Finding::Majority, majority.max(Verdict::MIN_HASH)),
             (Some(_), None) if self.is_split => {
                 (Finding::Split, own.complete.max(Verdict::MIN_HASH))

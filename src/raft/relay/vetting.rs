@@ -55,7 +55,7 @@ struct Trial {
 #[derive(Debug, Default)]
 pub(super) struct Decision {
     pub(super) refused: Vec<(Key, String)>,
-    /// Later commands must wait behind these, to keep their order.
+    /// Later commands of their sessions must wait behind these, to keep their order.
     pub(super) waiting: BTreeSet<Key>,
 }
 

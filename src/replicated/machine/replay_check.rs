@@ -27,8 +27,8 @@ impl ReplayCheck {
             Ok(digest) if digest.agrees_with(&self.checkpoint) => Ok(()),
             Ok(digest) if digest.executable == self.checkpoint.executable => Err(format!(
                 "this node replays the log to another state at entry {entry} than it had before its restart, although it runs the \
-                 same executable. So {NONDETERMINISM}. Nothing is lost, because the log has every command. If a setting has changed, \
-                 change it back. Otherwise deploy a deterministic `apply`, and {way_out}"
+                 same executable. So {NONDETERMINISM}. Nothing is lost, because the log has every command. If a setting or the \
+                 release has changed after all, change it back. Otherwise deploy a deterministic `apply`, and {way_out}"
             )),
             Ok(_) => Err(format!(
                 "this release replays the log to another state at entry {entry} than this node had before its restart. Either it has \

@@ -1,5 +1,6 @@
 //! Computes the digests by which the leader compares the replicas, while commands continue.
 
+use std::collections::BTreeMap;
 use std::task::{Context, Poll};
 
 use super::Task;
@@ -39,7 +40,7 @@ pub(super) fn capture<T: StateMachine>(index: u64, state: &T, effort: Effort) ->
     Capture::new(state, Specimen::new, Specimen::len, move |specimen| {
         let complete = specimen.complete()?;
         let (fields, has_fingerprint) = match effort {
-            Effort::Quick => (specimen.fields::<T>(None), false),
+            Effort::Quick => (quick_fields::<T>(&specimen)?, false),
             Effort::Thorough => (specimen.fields::<T>(Some(&|_| true)), true),
             Effort::Against(it) if it.complete == complete => (Vec::new(), false),
             Effort::Against(it) if it.fields.is_empty() => (Vec::new(), true),
@@ -65,6 +66,20 @@ pub(super) fn capture<T: StateMachine>(index: u64, state: &T, effort: Effort) ->
             executable: executable::id::<T>(),
         })
     })
+}
+
+/// A field that may hold its default can be removed without a refusal, so a counter must not look like one. The initial state settles
+/// that for the fields that it has. Only a field of records that is short, not empty and the same in all of them costs a decode.
+fn quick_fields<T: StateMachine>(specimen: &Specimen) -> Result<Vec<FieldHash>, String> {
+    let initial = Specimen::new(&T::default())?.fields::<T>(None);
+    let initial: BTreeMap<_, _> = initial.iter().map(|it| (it.path, it.hash)).collect();
+    let mut fields = specimen.fields::<T>(Some(&|path| !initial.contains_key(&path)));
+    for field in fields.iter_mut().filter(|it| it.is_default.is_none()) {
+        if initial.get(&field.path) != Some(&field.hash) {
+            field.is_default = Some(false);
+        }
+    }
+    Ok(fields)
 }
 
 /// The index of an entry, and whether its digest is thorough.

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use streamraft::raft::Raft;
+use streamraft::raft::{LogLimits, Raft};
 use streamraft::replicated::{ReplicatedHandle, StateMachine};
 use support::traces::listen;
 use tracing::Level;
@@ -301,6 +301,41 @@ async fn a_new_field_that_has_data_under_the_old_rules_is_refused_or_outvoted() 
     order(&mut group, &orders).await;
     group.run(ms(7_000)).await;
     assert!(!counting.is_ready() && orders.is_ready());
+}
+
+/// Defines a release whose `apply` fills a counter and a field of each record, if the release has them.
+macro_rules! invoices {
+    ($release:ident, $line:ident { $($stage:ident)? } $($next:ident)?) => {
+        #[derive(Default, Serialize, Deserialize)]
+        struct $release { lines: Vec<$line>, $(#[serde(default)] $next: u64)? }
+
+        #[derive(Serialize, Deserialize)]
+        struct $line { amount: u64, $(#[serde(default)] $stage: u8)? }
+
+        impl StateMachine for $release {
+            type Command = u64;
+            type Answer = ();
+
+            fn apply(&mut self, amount: u64, _: u32) {
+                self.lines.push($line { amount, $($stage: 1)? });
+                $(self.$next += 1;)?
+            }
+        }
+    };
+}
+
+invoices!(Invoices, Line { stage } next);
+invoices!(WithoutCounter, SameLine { stage });
+invoices!(WithoutStage, ShortLine {} next);
+
+/// Neither a snapshot nor a command has these fields, so only the check of the replay can miss them.
+#[tokio::test(start_paused = true)]
+async fn a_release_that_removes_a_short_field_with_data_is_refused() {
+    let (mut group, [_, id, _], [orders, ..]) = three::<Invoices>(LogLimits::default()).await;
+    order(&mut group, &orders).await;
+    let store = stop(&mut group, id).await;
+    let store = refuse::<WithoutCounter>(&mut group, id, store).await;
+    refuse::<WithoutStage>(&mut group, id, store).await;
 }
 
 /// Has fields that could all hold their defaults, and counts the passes over its orders.

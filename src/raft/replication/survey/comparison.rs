@@ -143,7 +143,7 @@ impl<I: Id> Comparison<I> {
         let waited = now.saturating_duration_since(self.began);
         let has_asked = waited >= log.leadership_timeout.saturating_mul(3);
         let is_over = has_asked && self.next.map_or(waited >= self.patience, |at| at <= now);
-        self.judge(now, log.election.node_id(), &members, is_over);
+        self.judge(now, log, &members, is_over);
         if is_over && self.next.is_none() {
             tracing::warn!(
                 node = ?log.election.node_id(), entry = self.index,
@@ -220,13 +220,18 @@ impl<I: Id> Comparison<I> {
     }
 
     /// Names the members whose digests differ from that of a majority of all members. Without such a majority, it names them all.
-    fn judge(&mut self, now: Instant, me: &I, members: &BTreeSet<&I>, is_over: bool) {
-        let (index, hashes) = (self.index, &self.hashes);
+    fn judge(&mut self, now: Instant, log: &Replication<I>, members: &BTreeSet<&I>, is_over: bool) {
+        let (index, hashes, me) = (self.index, &self.hashes, log.election.node_id());
         let count = |hash: u64| hashes.values().filter(|it| **it == hash).count();
-        self.majority = hashes
-            .values()
-            .copied()
-            .find(|it| count(*it) * 2 > members.len());
+        // An operator who adds several nodes may wait for each to be ready before starting the next. So while all digests agree, the
+        // nodes that have not joined yet do not count.
+        let has_joined =
+            |id: &&&I| log.state().voters().contains(id) || self.digests.contains_key(id);
+        let total = match hashes.values().min() == hashes.values().max() {
+            true => members.iter().filter(has_joined).count(),
+            false => members.len(),
+        };
+        self.majority = hashes.values().copied().find(|it| count(*it) * 2 > total);
         self.is_split = self.majority.is_none() && hashes.values().min() != hashes.values().max();
         let agrees = |(id, hash): (&I, &u64)| (Some(*hash) == self.majority).then(|| id.clone());
         let majority: Vec<I> = hashes.iter().filter_map(agrees).collect();

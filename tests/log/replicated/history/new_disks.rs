@@ -51,6 +51,18 @@ async fn a_new_disk_asks_for_a_comparison_and_is_soon_ready_even_in_an_idle_or_e
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_of_several_new_nodes_is_ready_before_the_others_start() {
+    let mut group = Group::new(1, short_log());
+    let orders = start::<Lenient>(&mut group, 1);
+    order(&mut group, &orders).await;
+    let joining = Raft::new(config(2, 5), short_log(), Troubled::default()).unwrap();
+    group.nodes.insert(2, joining);
+    let second = start::<Lenient>(&mut group, 2);
+    group.nodes.get_mut(&1).unwrap().set_nodes(1..=5).unwrap();
+    assert!(becomes_ready(&mut group, &second, 10).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_changed_apply_on_a_new_disk_is_never_ready() {
     let (mut group, [_, id, _], [orders, ..]) = three::<Lenient>(short_log()).await;
     order(&mut group, &orders).await;

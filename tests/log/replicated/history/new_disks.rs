@@ -1,5 +1,6 @@
 //! A node that joins with an empty log is ready only when a majority has its state.
 
+use streamraft::Config;
 use streamraft::raft::{LogStore, Raft, RaftMessage, SavedCommit};
 use streamraft::replicated::{ReplicatedHandle, StateMachine};
 use support::traces::listen;
@@ -55,7 +56,9 @@ async fn the_first_of_several_new_nodes_is_ready_before_the_others_start() {
     let mut group = Group::new(1, short_log());
     let orders = start::<Lenient>(&mut group, 1);
     order(&mut group, &orders).await;
-    let joining = Raft::new(config(2, 5), short_log(), Troubled::default()).unwrap();
+    let joining = Config::join(2).election_timeout(ms(150));
+    let joining = joining.heartbeat_interval(ms(40)).seed(2);
+    let joining = Raft::new(joining, short_log(), Troubled::default()).unwrap();
     group.nodes.insert(2, joining);
     let second = start::<Lenient>(&mut group, 2);
     group.nodes.get_mut(&1).unwrap().set_nodes(1..=5).unwrap();

@@ -134,13 +134,7 @@ impl<I: Id> Vetting<I> {
             if !lacks_finding {
                 trial.sent = None;
             } else if trial.sent.is_none_or(|(_, retry_at)| retry_at <= now) {
-                // Samples are not paced, so copies of a long one would only queue up behind it, and delay heartbeats.
-                let pause = if proposal.len() > NOTE_LEN {
-                    PATIENCE
-                } else {
-                    RETRY
-                };
-                trial.sent = Some((trial.sent.map_or(now, |(first, _)| first), now + pause));
+                trial.sent = Some((trial.sent.map_or(now, |(first, _)| first), now + RETRY));
                 pieces.extend(split(proposal));
             }
             // A command that has passed may still wait for an earlier one, or for room in the log.

@@ -71,3 +71,16 @@ pub fn unpack(commit: &str, to: &Path) {
     let mut archive = tar::Archive::new(GzDecoder::new(&*bytes));
     archive.unpack(to).unwrap();
 }
+
+/// A frame as it was before the hello of a mesh had version 1.1, which appends the random id of its process. Other frames stay as they are.
+#[must_use]
+pub fn without_process(mut frame: Vec<u8>) -> Vec<u8> {
+    if frame.get(4..7) == Some(b"\xf5sr") {
+        let process = frame.split_off(frame.len() - 9);
+        assert_eq!((frame[8], process[0]), (0x11, 5));
+        let len = u32::try_from(frame.len() - 4).unwrap();
+        frame[..4].copy_from_slice(&len.to_be_bytes());
+        frame[8] = 0x10;
+    }
+    frame
+}

@@ -69,7 +69,7 @@ async fn a_node_answers_the_first_release_as_its_predecessor_did() {
             let mut heard = Vec::new();
             let answer = async {
                 while heard.last() != Some(&said) {
-                    heard.push(frame(&mut socket).await);
+                    heard.push(sample::without_process(frame(&mut socket).await));
                 }
             };
             let is_answered = timeout(PATIENCE, answer).await.is_ok();

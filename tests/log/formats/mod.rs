@@ -394,7 +394,8 @@ async fn a_mesh_understands_the_first_release_and_speaks_as_it_did() {
     mesh.send((id("b"), message.clone())).await.unwrap();
     let peer = async {
         let (mut socket, _) = listener.accept().await.unwrap();
-        assert_sample("payloads/hello_of_a_mesh.hex", &frame(&mut socket).await);
+        let hello = support::sample::without_process(frame(&mut socket).await);
+        assert_sample("payloads/hello_of_a_mesh.hex", &hello);
         let mut hello = sample("wire/hello.hex");
         *hello.last_mut().unwrap() = b'b'; // the id
         socket.write_all(&hello).await.unwrap();

@@ -32,8 +32,10 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::task::coop::poll_proceed;
 
 use crate::runtime::flag::Flag;
+#[cfg(feature = "raft")]
+pub(crate) use unpolled::NOT_POLLED;
 use unpolled::Pulse;
-pub(crate) use unpolled::{NOT_POLLED, Unanswered};
+pub(crate) use unpolled::Unanswered;
 
 /// How many requests of one budget can be admitted before the node receives them, however light they are. Only these outlive their callers.
 const MAX_ADMITTED: usize = 1_024;

@@ -18,7 +18,7 @@ use super::peer::{End, Peer, TICKS};
 use crate::codec::{Frame, Wire};
 use crate::runtime::clock::{Alarm, now};
 use crate::transport::driver::ROUNDS;
-use crate::transport::driver::link::mark_error;
+use crate::transport::driver::link::{Mark, mark_error};
 use crate::transport::presence::Presence;
 use crate::transport::turns::poll_in_turn;
 use crate::types::id::Id;
@@ -257,7 +257,9 @@ where
 
 /// Every planned stop of a peer closes its connection, which deserves no warning. A `Dialer` warns if the peer stays away.
 fn marked<I, E>(error: ConnectionError<I, E>) -> ConnectionError<I, E> {
-    mark_error(matches!(error, ConnectionError::Closed { .. }));
+    if matches!(error, ConnectionError::Closed { .. }) {
+        mark_error(Mark::Routine);
+    }
     error
 }
 

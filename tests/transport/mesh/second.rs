@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use bytes::BytesMut;
 use futures::SinkExt;
 use futures::channel::mpsc;
-use futures::future;
+use futures::{future, stream};
 use streamraft::codec::{MessageCodec, Wire};
 use streamraft::groups::Groups;
 use streamraft::raft::{AppendEntries, LogHeader, LogLimits, MemoryLog, Raft, RaftMessage};
@@ -511,7 +511,9 @@ fn start_on(network: &Network, host: u64, disk: &MemoryStore<u64>) -> Process {
     let node = node.durable(disk.clone());
     let view = node.leadership();
     let errors = node.over(network.mesh(CLUSTER, host));
+    let outcome = stream::once(errors.outcome()).filter_map(|it| future::ready(it.err()));
     let errors = errors.filter_map(|it| future::ready(it.err().map(|it| it.to_string())));
+    let errors = errors.chain(outcome.map(|it| it.to_string()));
     (view, tokio::spawn(errors.collect()))
 }
 
@@ -543,6 +545,7 @@ async fn a_copy_of_a_running_node_is_shut_out_and_says_why() {
         let errors = tokio::time::timeout(S * 6, copy).await.unwrap().unwrap();
         let reason = "is connected to another live process with this node's id";
         assert!(errors[0].contains(reason), "{errors:?}");
+        assert_eq!(errors.last(), Some(&streamraft::Error::ShutOut.to_string()));
         sleep(S * 20).await;
         assert!(log.count("two nodes have this id") > 0);
         assert_eq!(nodes[leader].0.token(), token);

@@ -210,9 +210,13 @@ async fn consume(view: Leadership<u64>, node: NodeHandle<Command<u64>>, work: Wo
     let items = || stream::iter(0..3);
     let (good, bad) = (|| Ok(()), || Err(io::Error::other("reset")));
     match work {
-        Work::StopsEarly => drop(term.gate(items()).next().await),
-        Work::SkipsABadItem => drop(term.try_gate(stream::iter([bad(), good()])).count().await),
-        Work::LosesItsSource => drop(term.try_gate(stream::iter([good(), bad()])).count().await),
+        Work::StopsEarly => return drop(term.gate(items()).next().await),
+        Work::SkipsABadItem => {
+            return drop(term.try_gate(stream::iter([bad(), good()])).count().await);
+        }
+        Work::LosesItsSource => {
+            return drop(term.try_gate(stream::iter([good(), bad()])).count().await);
+        }
         Work::FinishesInItsSecondTerm => {
             node.send(Command::Transfer(2)).await.unwrap();
             term.gate(stream::pending::<()>()).count().await;

@@ -21,9 +21,10 @@ pub fn ignore_stalls() {
     let (tick, mut ticks) = mpsc::channel(1);
     // As long as a blocking task runs, a paused clock does not jump. The task ends when the runtime drops the receiver.
     tokio::task::spawn_blocking(move || {
-        thread::sleep(TICK);
-        while tick.blocking_send(()).is_ok() {
+        while !tick.is_closed() {
             thread::sleep(TICK);
+            // If the last tick is still waiting, the runtime has not had the CPU.
+            let _ = tick.try_send(());
         }
     });
     tokio::spawn(async move {

@@ -212,10 +212,12 @@ async fn consume(view: Leadership<u64>, node: NodeHandle<Command<u64>>, work: Wo
     match work {
         Work::StopsEarly => return drop(term.gate(items()).next().await),
         Work::SkipsABadItem => {
-            return drop(term.try_gate(stream::iter([bad(), good()])).count().await);
+            term.try_gate(stream::iter([bad(), good()])).count().await;
+            return;
         }
         Work::LosesItsSource => {
-            return drop(term.try_gate(stream::iter([good(), bad()])).count().await);
+            term.try_gate(stream::iter([good(), bad()])).count().await;
+            return;
         }
         Work::FinishesInItsSecondTerm => {
             node.send(Command::Transfer(2)).await.unwrap();

@@ -139,7 +139,7 @@ async fn counts(client: &Client) -> Result<HashMap<String, i64>, tokio_postgres:
 
 /// Visits this customer whenever this replica owns it, and compares the cache with the database in between.
 async fn client(visits: &StatefulShares<Visits>, db: &Database, name: String) {
-    for round in 1_u64.. {
+    for round in 1..=u64::MAX {
         sleep(ms(30)).await;
         if !matches!(
             visits.route(&name, Duration::ZERO).await,

@@ -35,12 +35,14 @@ impl<I: Id> Election<I> {
         }
         if lead.drain.is_none() {
             // No handover is running, since a leader that hands over has no lease.
-            self.timers
-                .set(Timer::Handover, now + self.settings.drain_timeout);
+            lead.drain_until = now + self.settings.drain_timeout;
             self.state.set_draining(true);
             self.outbox.state_changed = true;
         }
         lead.drain = lead.drain.max(Some(then));
+        let due = lead.drain_until;
+        let due = self.last_handover_at().map_or(due, |at| at.min(due));
+        self.timers.set(Timer::Handover, due.max(now));
         true
     }
 
@@ -48,7 +50,7 @@ impl<I: Id> Election<I> {
     ///
     /// A leader whose input has ended gets no more renewals. If it drained until it lost the quorum, it would exit without naming a
     /// successor, and the others would have to wait for their timeouts.
-    pub(super) fn last_handover_at(&self) -> Option<Timestamp> {
+    fn last_handover_at(&self) -> Option<Timestamp> {
         let Role::Leader(lead) = &self.role else {
             return None;
         };
@@ -60,16 +62,28 @@ impl<I: Id> Election<I> {
         Some(renewed_at + lease.saturating_sub(self.settings.heartbeat_interval / LEASE_MARGIN))
     }
 
-    /// Hands over if [that time](Self::last_handover_at) has come.
-    pub(super) fn end_unrenewed_drain(&mut self, now: Timestamp) {
-        if self.last_handover_at().is_some_and(|at| at <= now) {
+    /// Ends the drain if its time is over, or its lease nearly is. Otherwise the lease was renewed since the timer was set.
+    pub(super) fn on_drain_due(&mut self, now: Timestamp) {
+        let Role::Leader(lead) = &self.role else {
+            return;
+        };
+        let (node, until) = (&self.settings.me, lead.drain_until);
+        let due = self.last_handover_at().map_or(until, |at| at.min(until));
+        if now < due {
+            return self.timers.set(Timer::Handover, due);
+        } else if until <= now {
             tracing::warn!(
-                node = ?self.settings.me,
+                ?node,
+                "the leader's work has not finished within drain_timeout"
+            );
+        } else {
+            tracing::warn!(
+                ?node,
                 "the job is cancelled before it has drained, because no quorum renews the lease, so this node hands over now: if the \
                  node's input was closed, stop it with `stop_on` instead"
             );
-            self.on_drained(now);
         }
+        self.on_drained(now);
     }
 
     /// Gets this leader re-elected, so that it has a new fencing token. The owner can finish its work first.

@@ -178,7 +178,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Sends committed entries to the state machine.
     fn feed(&mut self, cx: &mut Context<'_>) -> Result<(), LogStoreError> {
         // The store has one read at a time, and followers go first.
-        let may_read = self.core.poll_read().is_none();
+        let may_read = !self.core.is_reading();
         let Some(feeder) = &mut self.feeder else {
             return Ok(());
         };

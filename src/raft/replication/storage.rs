@@ -162,6 +162,11 @@ impl<I: Id> Replication<I> {
         began.checked_add(self.leadership_timeout.saturating_add(more))
     }
 
+    /// Whether [`read_from`](Self::read_from) has left a read pending.
+    pub(in crate::raft) fn is_reading(&self) -> bool {
+        matches!(&self.role, LogRole::Leader(leader) if leader.reading_for.is_some())
+    }
+
     /// Reads the entries and snapshot parts that followers need and that are no longer in memory. If a read is pending,
     /// the store wakes the task of `cx` when it can make progress.
     ///

@@ -75,13 +75,14 @@ impl Pulse {
 
     #[inline]
     pub(super) fn beat(&self, cx: &Context<'_>) {
-        if self.is_asked.take(cx) {
-            self.answer();
+        if self.is_asked.is_raised() {
+            self.answer(cx);
         }
     }
 
     #[cold]
-    fn answer(&self) {
+    fn answer(&self, cx: &Context<'_>) {
+        self.is_asked.take(cx);
         if self.beats.fetch_add(1, Ordering::Relaxed) == 0
             && let Ok(runtime) = Handle::try_current()
         {
@@ -94,7 +95,7 @@ impl Pulse {
     }
 
     /// Resolves once the node has not been polled for [`MAX_CHECKS`]. Never resolves without a timer.
-    async fn stopped(&self) {
+    async fn stopped(&self, has_admitted: &Flag) {
         let (mut seen, mut checks) = (self.beats.load(Ordering::Relaxed), 0);
         let mut alarm = OptionalAlarm::default();
         loop {
@@ -120,6 +121,8 @@ impl Pulse {
                 );
             }
             self.is_asked.raise();
+            // The node may have moved to another task since its last answer.
+            has_admitted.raise();
         }
     }
 }
@@ -130,7 +133,8 @@ impl<T> Deposit<'_, T> {
         &self,
         answer: &mut oneshot::Receiver<A>,
     ) -> Result<A, Unanswered> {
-        let mut stopped = std::pin::pin!(self.sender.shared.pulse.stopped());
+        let shared = &self.sender.shared;
+        let mut stopped = std::pin::pin!(shared.pulse.stopped(&shared.has_admitted));
         poll_fn(|cx| {
             if let Poll::Ready(answer) = Pin::new(&mut *answer).poll(cx) {
                 return Poll::Ready(answer.map_err(|_| Unanswered::Dropped));

@@ -60,7 +60,9 @@ fn check_role(settings: &Settings) -> Result<(), RegisterError> {
 }
 
 pub(super) fn google(query: &str) -> Result<(Settings, String), RegisterError> {
-    let settings = Settings::read::<Google>(&["SERVICE_ACCOUNT", "GOOGLE_"], query)?;
+    let mut settings = Settings::read::<Google>(&["SERVICE_ACCOUNT", "GOOGLE_"], query)?;
+    // As for S3, a plain DELETE reports throttling in its status.
+    settings.set(Google::DisableBulkDelete, "disable_bulk_delete", "true");
     let keys = [
         Google::ServiceAccount,
         Google::ServiceAccountKey,

@@ -9,6 +9,6 @@ pub(crate) mod message;
 #[cfg(feature = "serde")]
 pub(crate) mod shared;
 pub(crate) mod state;
-#[cfg(any(feature = "codec", feature = "file", feature = "raft-redb"))]
+#[cfg(feature = "codec")]
 pub(crate) mod unreadable;
 pub(crate) mod wall_clock;

@@ -1,6 +1,6 @@
 //! Ends the wait for a node that nobody polls, as when an arm of the node's own `select!` loop awaits a request.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::OnceLock;
@@ -12,9 +12,10 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task;
+use tokio::time::{Sleep, sleep};
 
 use super::Deposit;
-use crate::runtime::clock::{OptionalAlarm, now};
+use crate::runtime::clock::Alarm;
 use crate::runtime::flag::Flag;
 
 /// A waiting caller wakes the node this often.
@@ -83,10 +84,8 @@ impl Pulse {
     #[cold]
     fn answer(&self, cx: &Context<'_>) {
         self.is_asked.take(cx);
-        if self.beats.fetch_add(1, Ordering::Relaxed) == 0
-            && let Ok(runtime) = Handle::try_current()
-        {
-            let _ = self.runtime.set(runtime);
+        if self.beats.fetch_add(1, Ordering::Relaxed) == 0 && Alarm::default().is_available() {
+            let _ = self.runtime.set(Handle::current());
         }
     }
 
@@ -94,20 +93,21 @@ impl Pulse {
         self.is_asked.unregister();
     }
 
+    /// The wait until the next check. `None` if neither the node nor the caller has a runtime with timers.
+    fn timer(&self) -> Option<Sleep> {
+        let context = self.runtime.get().map(Handle::enter);
+        let has_timer = context.is_some() || Alarm::default().is_available();
+        has_timer.then(|| sleep(CHECK_INTERVAL))
+    }
+
     /// Resolves once the node has not been polled for [`MAX_CHECKS`]. Never resolves without a timer.
     async fn stopped(&self, has_admitted: &Flag) {
         let (mut seen, mut checks) = (self.beats.load(Ordering::Relaxed), 0);
-        let mut alarm = OptionalAlarm::default();
         loop {
-            let mut due = None;
-            poll_fn(|cx| {
-                let _context = self.runtime.get().map(Handle::enter);
-                let due = *due.get_or_insert_with(|| now() + CHECK_INTERVAL);
-                // tokio's timer panics if the node has outlived its runtime.
-                let polled = catch_unwind(AssertUnwindSafe(|| alarm.poll(due, cx)));
-                polled.ok().flatten().unwrap_or(Poll::Pending)
-            })
-            .await;
+            match self.timer() {
+                Some(timer) => timer.await,
+                None => pending().await,
+            }
             let beats = self.beats.load(Ordering::Relaxed);
             checks = if beats == seen { checks + 1 } else { 0 };
             seen = beats;
@@ -139,7 +139,9 @@ impl<T> Deposit<'_, T> {
             if let Poll::Ready(answer) = Pin::new(&mut *answer).poll(cx) {
                 return Poll::Ready(answer.map_err(|_| Unanswered::Dropped));
             }
-            ready!(stopped.as_mut().poll(cx));
+            // tokio's timer panics if the node has outlived its runtime, which then polls nothing any more.
+            let polled = catch_unwind(AssertUnwindSafe(|| stopped.as_mut().poll(cx)));
+            ready!(polled.unwrap_or(Poll::Ready(())));
             Poll::Ready(Err(match self.withdraw() {
                 true => Unanswered::Withdrawn,
                 false => Unanswered::Abandoned,

@@ -149,6 +149,12 @@ impl Cluster {
             .until(view.wait_for_voters(voters))
             .await
             .unwrap();
+        // Until then, the new node holds its snapshots back, and the guide tells the operator to wait.
+        let deadline = tokio::time::Instant::now() + ELECTION_TIMEOUT * 10;
+        while !self.banks[&self.last_id].is_ready() {
+            assert!(tokio::time::Instant::now() < deadline, "it is not ready");
+            self.group.run(HEARTBEAT).await;
+        }
         if !has_crashed {
             self.stop(old).await;
         }

@@ -1,8 +1,6 @@
 //! The faults of the library that are known and not fixed. Unlike an allowance, an entry is counted, and must go once its plan passes.
 
 use crate::allowances::Judge;
-use crate::ledger::Subject;
-use crate::losses::overdue_times;
 use crate::plan::{Event, Plan, Work};
 use crate::rules::{Quality, Rule, Violation};
 use crate::timeline::{Span, ms};
@@ -43,12 +41,6 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
         seed: 62_486_093,
         rule: Quality::PausedShare,
         times: handovers_on_slow_register,
-    },
-    KnownFault {
-        situation: "a scheduled run that hangs, or waits for an overdue save, keeps the job on a degrading host",
-        seed: 53_445_994,
-        rule: Quality::KeptSlowHost,
-        times: stuck_runs,
     },
     KnownFault {
         situation: "with one write per second, a new leader cannot remove its stopped predecessor from the standbys before its lease ends",
@@ -112,19 +104,6 @@ fn handovers_on_slow_register(judge: &Judge<'_>) -> Vec<Span> {
         let ends = judge.drains().map(|(_, it)| Span::at(it.span.1));
         let ends = ends.filter(|end| fault.span.meets(*end));
         times.extend(ends.map(|end| end.extended(latency * 3)));
-    }
-    times
-}
-
-/// While a leader's scheduled run of at least 10 s is in progress, or may be waiting for its state.
-fn stuck_runs(judge: &Judge<'_>) -> Vec<Span> {
-    let (features, mut times) = (&judge.plan.features, Vec::new());
-    for (id, lease) in judge.timeline.leases_of(None) {
-        let runs = lease.done(Subject::Schedule).map(|it| it.span);
-        times.extend(runs.filter(|it| it.length() >= ms(10_000)));
-        if features.schedule.is_some() && features.jobs_use_state {
-            times.extend(overdue_times(judge.timeline, id, lease));
-        }
     }
     times
 }

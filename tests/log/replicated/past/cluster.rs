@@ -150,9 +150,9 @@ impl Cluster {
             .await
             .unwrap();
         // Until then, the new node holds its snapshots back, and the guide tells the operator to wait.
-        let deadline = tokio::time::Instant::now() + ELECTION_TIMEOUT * 10;
+        let deadline = Instant::now() + ELECTION_TIMEOUT * 10;
         while !self.banks[&self.last_id].is_ready() {
-            assert!(tokio::time::Instant::now() < deadline, "it is not ready");
+            assert!(Instant::now() < deadline, "it is not ready");
             self.group.run(HEARTBEAT).await;
         }
         if !has_crashed {

@@ -20,6 +20,8 @@ pub(in crate::replicated) struct Limits {
     /// The connections, including newcomers for which no other one has been closed yet.
     pub(super) open: usize,
     pub(super) handshakes: usize,
+    /// The connections on which a watcher may wait. The others stay free for writes and reads.
+    pub(super) watchers: usize,
     /// The connections that the node has dismissed, but not closed yet.
     pub(super) closing: usize,
 }
@@ -33,6 +35,7 @@ impl Limits {
             open: kept + kept / 8,
             // The acceptor polls all handshakes whenever it is polled.
             handshakes: (kept / 2).min(128),
+            watchers: kept - kept / 4,
             closing: kept / 4,
         }
     }

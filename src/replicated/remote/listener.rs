@@ -62,13 +62,14 @@ struct Listener<'a, T> {
 impl<T: StateMachine> Server<T> {
     /// Serves clients until the node has stopped and their last requests are answered.
     pub(in crate::replicated) async fn run(
-        self,
+        mut self,
         acceptor: Acceptor<'static, ClientSocket>,
         limits: Limits,
     ) {
         let acceptor = acceptor
             .handshake_timeout(HANDSHAKE_TIMEOUT)
             .expect_rushes();
+        let arrivals = self.arrivals.take();
         let mut listener = Listener {
             server: &self,
             limits,
@@ -80,7 +81,10 @@ impl<T: StateMachine> Server<T> {
             notices: Notices::default(),
         };
         // The listener is ready only after it has lost its acceptor.
-        select(pin!(self.handle.ended()), poll_fn(|cx| listener.poll(cx))).await;
+        let listening = poll_fn(|cx| listener.poll(cx));
+        // Dropping the watchers' loop ends their polls.
+        let serving = select(Box::pin(self.serve_watchers(arrivals)), listening);
+        select(pin!(self.handle.ended()), serving).await;
         listener.acceptor = None;
         listener.idle.dismiss_all();
         listener.closing.clear();

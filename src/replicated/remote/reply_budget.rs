@@ -16,6 +16,9 @@ use crate::runtime::clock::now;
 /// Replies up to this size do not count, because the limit of concurrent requests bounds their memory.
 pub(super) const MAX_SMALL_REPLY: usize = 64 << 10;
 
+pub(super) const NO_ROOM: &str =
+    "the node is busy with large replies: make fewer large queries at once, or split their replies";
+
 /// More queries than a node has connections.
 const MAX_REMEMBERED: usize = 8_192;
 

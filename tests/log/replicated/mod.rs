@@ -27,6 +27,7 @@ mod stand_in;
 mod stuck_follower;
 mod testing;
 mod upgrades;
+mod watchers;
 
 #[rustfmt::skip] // It begins with the guide's recipe, word for word.
 mod expiry;

@@ -3,6 +3,8 @@
 //! `typed_node plain PORT` keeps the records in a `HashMap`. `typed_node copy PORT` keeps them in an `imbl::HashMap`, and implements
 //! `StateMachine::cheap_copy`. The feature `jemalloc` replaces the system's allocator.
 //!
+//! For `operate.py`, `typed_node watch ADDRESSES COUNT` and `typed_node backup FILE` are clients of such nodes.
+//!
 //! | request | effect |
 //! |---|---|
 //! | `PUT /kv/KEY`, `GET /kv/KEY` | Writes or reads one record, as JSON. |
@@ -13,6 +15,7 @@
 
 #[path = "../../examples/kv/bench/load/user.rs"]
 mod user;
+mod watch;
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -26,11 +29,12 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use streamraft::Leadership;
-use streamraft::replicated::{Replicated, ReplicatedHandle, StateMachine};
+use streamraft::replicated::{Admin, Queryable, RemoteClient, Replicated, ReplicatedHandle, StateMachine};
 use tokio::net::TcpListener;
 
 #[cfg(feature = "jemalloc")]
@@ -127,6 +131,16 @@ impl<M: Map> StateMachine for Users<M> {
     }
 }
 
+impl<M: Map> Queryable for Users<M> {
+    type Query = String;
+    /// The user's logins.
+    type Reply = u64;
+
+    fn query(&self, key: String) -> u64 {
+        self.0.find(&key).map_or(0, |user| user.logins)
+    }
+}
+
 type Handle<M> = ReplicatedHandle<Users<M>>;
 
 /// The key and the record that the load generator would send.
@@ -218,7 +232,7 @@ async fn stats() -> String {
 }
 
 async fn serve<M: Map>(listener: TcpListener) -> Result<(), Failure> {
-    let node = Replicated::<Users<M>>::from_env("NODE")?;
+    let node = Replicated::<Users<M>>::from_env("NODE")?.serve_queries();
     let import = async |State(users), Path(size)| import::<M>(users, size).await.map_err(failed);
     let burst = async |State(users), Path(size)| burst::<M>(users, size).await.map_err(failed);
     let probe = async |State(users)| drop(tokio::spawn(probe::<M>(users)));
@@ -235,6 +249,28 @@ async fn serve<M: Map>(listener: TcpListener) -> Result<(), Failure> {
     Ok(tokio::spawn(node.run(pending::<()>(), streamraft::Replica::stop_signal())).await??)
 }
 
+/// The writer uses the first address, and the watchers take turns among all.
+async fn watch(addresses: &str, count: usize) -> Result<String, Failure> {
+    let secret = std::env::var("NODE_CLIENT_SECRET")?;
+    let client = |at| RemoteClient::<Users<HashMap<_, _>>>::new("node", [at], &secret);
+    let clients = addresses.split(',').map(client);
+    let clients = clients.collect::<Result<Vec<_>, _>>()?;
+    let ((key, user), mut watchers) = (record(0, 0)?, Vec::new());
+    for client in clients.iter().cycle().take(count) {
+        let mut watcher = client.changes(key.clone()).err_into::<Failure>();
+        watcher.next().await.transpose()?;
+        watchers.push(watcher);
+    }
+    let write = async |logins| {
+        let user = User {
+            logins,
+            ..user.clone()
+        };
+        Ok(clients[0].write(Command::Put(key.clone(), user.into())).await?)
+    };
+    watch::measure(watchers, write).await
+}
+
 /// Prints each state in the form of the `kv` example.
 async fn print_states(mut leadership: Leadership) {
     while let Some(state) = leadership.changed().await {
@@ -249,15 +285,15 @@ async fn print_states(mut leadership: Leadership) {
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    const USAGE: &str = "usage: typed_node plain|copy PORT";
+    const USAGE: &str = "usage: typed_node plain PORT | copy PORT | watch ADDRESSES COUNT | backup FILE";
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [kind, port] = &arguments[..] else {
-        return Err(USAGE.into());
-    };
-    let listener = TcpListener::bind(format!("127.0.0.1:{port}")).await?;
-    match kind.as_str() {
-        "plain" => serve::<HashMap<String, User>>(listener).await,
-        "copy" => serve::<imbl::HashMap<String, User>>(listener).await,
-        _ => Err(USAGE.into()),
+    let listen = |port| TcpListener::bind(format!("127.0.0.1:{port}"));
+    match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
+        ["plain", port] => serve::<HashMap<String, User>>(listen(port).await?).await?,
+        ["copy", port] => serve::<imbl::HashMap<String, User>>(listen(port).await?).await?,
+        ["watch", addresses, count] => println!("{}", watch(addresses, count.parse()?).await?),
+        ["backup", file] => println!("{:?}", Admin::from_env("NODE")?.backup(file).await?),
+        _ => return Err(USAGE.into()),
     }
+    Ok(())
 }

@@ -2,13 +2,18 @@
 
 #[path = "../../../../examples/kv/bench/load/mod.rs"]
 mod load;
+#[path = "../../watch.rs"]
+mod watch;
+mod watching;
 
+use std::num::NonZeroUsize;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Parser;
 use load::{Ask, Load, Target, Unanswered};
+use tokio::runtime::Runtime;
 use tokio::time::sleep;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -28,6 +33,9 @@ struct Arguments {
     /// How many connections the workers share; as many as workers without this
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     channels: Option<u32>,
+    /// Instead of the load, measure the delay from a write to this many watchers
+    #[arg(long, value_name = "COUNT")]
+    watchers: Option<NonZeroUsize>,
     #[command(flatten)]
     load: Load,
 }
@@ -136,6 +144,9 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> Result<String, Failure> {
+    if let Some(count) = arguments.watchers {
+        return Runtime::new()?.block_on(watching::measure(&arguments.etcd, count.get()));
+    }
     let load = &arguments.load;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(load.threads)

@@ -11,7 +11,7 @@ use tokio_rustls::rustls::ClientConfig;
 use super::connection::Connection;
 use super::failure::Failure;
 use super::hosts::Host;
-use super::settings::Settings;
+use super::settings::{Origin, Settings};
 use crate::register::race::{look_up, prefer, race};
 use crate::runtime::clock::seed;
 
@@ -105,7 +105,7 @@ impl Dial<'_> {
             config.hostaddr(ip);
         }
         // As in libpq, a variable demands no TLS on a Unix socket.
-        if host.is_unix() && !self.settings.variables_note.is_empty() {
+        if host.is_unix() && self.settings.protection_origin == Origin::Environment {
             config.ssl_mode(SslMode::Disable);
         }
         let connection = Connection::open(config, self.tls.clone()).await?;

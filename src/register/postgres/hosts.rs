@@ -58,21 +58,19 @@ pub(super) fn in_url(authority: &str) -> Result<Vec<Entry>, String> {
 pub(super) fn combine(mut entries: Vec<Entry>, options: &HostOptions) -> Result<Vec<Host>, String> {
     let url_port = entries.first().and_then(|(_, port)| *port);
     entries.retain(|(name, _)| !name.is_empty());
-    // The two may be unrelated databases, so replicas that chose differently would each elect a leader.
-    if !entries.is_empty() && items(&options.host).any(|name| !name.is_empty()) {
-        let problem = "the address has a host both before the / and in ?host=: keep only the one that the service has used so far, or \
-            list the servers of one cluster as host1,host2";
-        return Err(problem.to_owned());
+    let named = items(&options.host).map(in_option);
+    let named = named.collect::<Result<Vec<_>, _>>()?;
+    if is_placeholder(&entries, &named) {
+        entries.clear();
     }
     let inherited = url_port.filter(|_| entries.is_empty());
-    for entry in items(&options.host) {
-        // SQLAlchemy writes `host=h1:5432&host=h2:5432`.
-        let is_bare = entry.starts_with('/') || entry.matches(':').count() != 1;
-        let (name, port) = match is_bare && !entry.starts_with('[') {
-            true => (entry, ""),
-            false => split_port(entry)?,
-        };
-        entries.push((name.to_owned(), parse_port(port)?));
+    if entries.is_empty() || named.iter().all(|(name, _)| name.is_empty()) {
+        entries.extend(named);
+    } else if !repeats(&entries, &named) {
+        // The two may be unrelated databases, so replicas that chose differently would each elect a leader.
+        let problem = "the address has different hosts before the / and in ?host=: keep only the one that the service has used so far, \
+            or list the servers of one cluster as host1,host2";
+        return Err(problem.to_owned());
     }
     let ips = items(&options.hostaddr).map(|ip| (!ip.is_empty()).then(|| ip.parse()).transpose());
     let ips: Vec<Option<IpAddr>> = ips
@@ -107,6 +105,32 @@ pub(super) fn combine(mut entries: Vec<Entry>, options: &HostOptions) -> Result<
         true => Err("the address has no host: write postgres://user@host/database".to_owned()),
         false => Ok(hosts),
     }
+}
+
+/// One host of the option `host`. `SQLAlchemy` writes `host=h1:5432&host=h2:5432`.
+fn in_option(entry: &str) -> Result<Entry, String> {
+    let is_bare = entry.starts_with('/') || entry.matches(':').count() != 1;
+    let (name, port) = match is_bare && !entry.starts_with('[') {
+        true => (entry, ""),
+        false => split_port(entry)?,
+    };
+    Ok((name.to_owned(), parse_port(port)?))
+}
+
+/// Prisma needs the word `localhost` in the URL of a Unix socket. Like libpq, it then uses only the socket.
+fn is_placeholder(in_url: &[Entry], named: &[Entry]) -> bool {
+    matches!((in_url, named), ([(host, _)], [(directory, _)])
+        if host.eq_ignore_ascii_case("localhost") && directory.starts_with('/'))
+}
+
+/// Whether the option `host` names the same servers as the URL.
+fn repeats(in_url: &[Entry], named: &[Entry]) -> bool {
+    let is_same = |((host, port), (name, named_port)): (&Entry, &Entry)| {
+        let is_directory = host.starts_with('/');
+        (host == name || !is_directory && host.eq_ignore_ascii_case(name))
+            && named_port.is_none_or(|it| it == port.unwrap_or(DEFAULT_PORT))
+    };
+    in_url.len() == named.len() && in_url.iter().zip(named).all(is_same)
 }
 
 /// The hosts as a text for the log.

@@ -49,16 +49,28 @@ async fn a_silent_host_does_not_block_the_next() {
 }
 
 #[test]
-fn a_host_in_both_the_url_and_the_options_is_refused() {
+fn different_hosts_in_the_url_and_the_options_are_refused() {
     for address in [
         "postgres://test@one/postgres?host=two",
         "postgres://test@one:5433,two/postgres?host=three&port=5434",
-        "postgres://test@localhost/postgres?host=/run/postgresql",
+        "postgres://test@one/postgres?host=/run/postgresql",
+        "postgres://test@localhost/postgres?host=two",
+        "postgres://test@localhost/postgres?host=/run/postgresql,two",
+        "postgres://test@one:5433/postgres?host=one:5434",
+        "postgres://test@one,two/postgres?host=one",
     ] {
         let error = open(address, "orders").unwrap_err().to_string();
         assert!(error.contains("keep only the one"), "{address}: {error}");
     }
-    open("postgres://test@one/postgres?host=", "orders").unwrap();
+    for (rest, server) in [
+        ("one/postgres?host=", Some("one:5432")),
+        ("one:5433/postgres?host=ONE", Some("one:5433")),
+        ("one/postgres?host=one:5432", Some("one:5432")),
+        ("localhost/postgres?host=/run/postgresql", None),
+    ] {
+        let register = open(&format!("postgres://test@{rest}"), "orders").unwrap();
+        assert_eq!(register.server(), server, "{rest}");
+    }
 }
 
 #[tokio::test]
@@ -75,6 +87,8 @@ async fn each_form_of_an_address_reaches_the_same_row() {
         format!("postgres://test@db.invalid:{port}/postgres?hostaddr=127.0.0.1"),
         format!("postgres:///postgres?host=127.0.0.1,127.0.0.1&port={port}&user=test"),
         format!("postgres://test@:{port}/postgres?host={folder}"),
+        format!("postgres://test@localhost:{port}/postgres?host={folder}"),
+        format!("postgres://test@127.0.0.1:{port}/postgres?host=127.0.0.1"),
         format!("postgres://127.0.0.1:{port}/postgres?application_name=a@b&user=test"),
         format!("host=127.0.0.1 port = {port}  user=test dbname='postgres'"),
         format!(r"hostaddr=127.0.0.1 port={port} password='a \' b' user=test dbname=postgres"),

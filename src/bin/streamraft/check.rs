@@ -55,6 +55,11 @@ pub(crate) async fn check(settings: &Settings) -> Result<u8, Failure> {
     let servers = inspector.servers();
     let servers = servers.as_deref().unwrap_or("this machine");
     report("ok", "address", &format!("valid, and points to {servers}"));
+    // The register may refuse a new service, although it works for an existing one.
+    let advice = match name {
+        None => ". Add --name to test an existing service",
+        Some(_) => "",
+    };
     let found = match inspector.read().await {
         Ok(Value::Missing) if name.is_none() => {
             "allowed; add --name to test one service".to_owned()
@@ -66,7 +71,7 @@ pub(crate) async fn check(settings: &Settings) -> Result<u8, Failure> {
         Ok(Value::Empty) => "the value is empty, so the first replica leads at once".to_owned(),
         Ok(_) => "the service has a value, which `streamraft status` explains".to_owned(),
         Err(error) => {
-            report("FAILED", "read", &error.to_string());
+            report("FAILED", "read", &format!("{error}{advice}"));
             return Ok(HAS_FAILED);
         }
     };
@@ -89,7 +94,7 @@ pub(crate) async fn check(settings: &Settings) -> Result<u8, Failure> {
             Ok(0)
         }
         Err(error) => {
-            report("FAILED", "conditional writes", &error.to_string());
+            report("FAILED", "conditional writes", &format!("{error}{advice}"));
             Ok(HAS_FAILED)
         }
     }

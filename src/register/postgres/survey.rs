@@ -1,9 +1,9 @@
-//! Asks the primary about risks that no write reveals, for `streamraft check`: standbys that can lose writes, and a lack of connections.
+//! Asks the primary about risks that no write reveals, for `streamraft check`: second rows, asynchronous standbys and a lack of connections.
 
 use tokio::time::timeout;
 
-use super::failure::Failure;
-use super::{LIMIT, Postgres};
+use super::failure::{Failure, one_line};
+use super::{LIMIT, Postgres, script};
 use crate::register::{Finding, RegisterError};
 
 /// Each role may run this. Without `pg_read_all_stats`, a role sees the name of a standby, but not its `sync_state`.
@@ -39,19 +39,44 @@ impl Postgres {
         let session = loan
             .session()
             .map_err(|failure| self.explain(&self.hosts(), failure))?;
-        let arguments = [("streamraft.name", &*self.name)];
-        let row = timeout(LIMIT, session.connection.transact(&arguments, SURVEY)).await;
-        let row = row.unwrap_or(Err(Failure::Silent(LIMIT)));
-        let row = row.map_err(|failure| self.explain(&session.server, failure))?;
+        let settings = self.settings();
+        let mut arguments = vec![("streamraft.name", &*self.name)];
+        arguments.extend((settings.search_path.as_deref()).map(|it| ("search_path", it)));
+        let asked = async {
+            let rows = script(include_str!("rows.sql"));
+            let rows = session.connection.transact(&arguments, &rows).await?;
+            Ok((rows, session.connection.transact(&arguments, SURVEY).await?))
+        };
+        let answers = timeout(LIMIT, asked).await;
+        let answers = answers.unwrap_or(Err(Failure::Silent(LIMIT)));
+        let (rows, row) = answers.map_err(|failure| self.explain(&session.server, failure))?;
         loan.close();
+        let [repeated, hidden] = [0_usize, 1]
+            .map(|index| one_line(rows.try_get(index).ok().flatten().unwrap_or_default()));
+        let rows = judge_rows(&repeated, &hidden);
         let text = |index: usize| row.try_get(index).ok().flatten().unwrap_or_default();
         let number = |index| text(index).parse().unwrap_or(0);
         // With one host, replicas never move to a standby by themselves, and an asynchronous one may only serve reads.
-        let has_several_hosts = self.settings().hosts.len() > 1;
+        let has_several_hosts = settings.hosts.len() > 1;
         let standbys = has_several_hosts.then(|| judge_standbys(text(0) == "t", text(1)));
         let connections = judge_connections(text(2), number(3), number(4));
-        Ok(standbys.into_iter().chain([connections]).collect())
+        Ok(standbys.into_iter().chain([connections, rows]).collect())
     }
+}
+
+fn judge_rows(repeated: &str, hidden: &str) -> Finding {
+    let verdict = match (repeated, hidden) {
+        ("", "") => Ok("no service has more than one".to_owned()),
+        ("", tables) => Err(format!(
+            "this user cannot tell whether a service has a second row in {tables}, which would give it two leaders: run this check \
+             once as a user that can read all these tables"
+        )),
+        (services, _) => Err(format!(
+            "these services have a row in several tables, and can have two leaders: {services}. Run this check with --name to see \
+             the fix for each"
+        )),
+    };
+    ("rows", verdict)
 }
 
 fn judge_standbys(waits_for_standby: bool, asynchronous: &str) -> Finding {

@@ -187,6 +187,39 @@ fn a_second_host_that_is_an_asynchronous_standby_causes_a_warning() {
 }
 
 #[test]
+fn a_second_row_in_postgres_is_reported() {
+    let server = Server::require("");
+    for role in ["a", "b"] {
+        let setup = format!(
+            "create user {role}; create schema authorization {role}; set role {role};
+            create table streamraft_registers (name text primary key, version text not null, value bytea not null);
+            insert into streamraft_registers values ('job', 'new', '')"
+        );
+        sql(&server, &setup);
+    }
+    let [a, b, admin] = ["a", "b", "test"].map(|user| Shell::new(&address(&server, user)));
+    let both = "\"job\" in a.streamraft_registers and b.streamraft_registers";
+    admin.expect("$S check", 0, both);
+    admin.expect(CHECK, 1, "has a row in several tables");
+    b.expect(CHECK, 0, "warning rows: this user cannot tell");
+    b.expect("$S check", 1, "Add --name");
+
+    // Without the right to read the other table, a lock or a comment still reveals the row.
+    let apparent = "apparently a second one in a.streamraft_registers";
+    let replica = a.start("a", "--keep sleep 600");
+    a.await_status("leading", |_| true);
+    b.expect(CHECK, 1, apparent);
+    drop(replica);
+    let list = r#"insert into b.streamraft_registers values ('mail', 'new', '');
+        comment on column a.streamraft_registers.name is 'streamraft services: ["mail"]'"#;
+    sql(&server, list);
+    b.expect("$S check --name mail", 1, apparent);
+
+    sql(&server, "delete from b.streamraft_registers");
+    admin.expect(CHECK, 0, "ok      rows");
+}
+
+#[test]
 fn few_free_connections_cause_a_warning() {
     let server = Server::require("-c max_connections=14");
     let shell = Shell::new(&address(&server, "test"));

@@ -7,7 +7,7 @@ use support::reserved_port::ReservedPort;
 use support::{PATIENCE, until_async};
 use tokio_postgres::Client;
 
-use super::{address, admin, assert_cure, count, run};
+use super::{address, admin, count, run};
 
 const SESSIONS: &str = "pg_stat_activity where application_name = 'streamraft'";
 pub(super) const COLUMNS: &str =
@@ -125,8 +125,8 @@ async fn a_connection_that_has_only_met_a_lock_timeout_replaces_no_other() {
     assert_new_replica_waits(&server, &admin).await;
 }
 
-/// Two replicas of the role `a` that claim the schema `a`, because they cannot tell which services use the table of the role `b`.
-async fn with_claim(server: &Server, admin: &Client) -> [Opened; 2] {
+/// Two replicas of the role `a`, which has lost the right to use its table, and may not read that of the role `b`.
+async fn with_revoked_schema(server: &Server, admin: &Client) -> [Opened; 2] {
     for role in ["a", "b"] {
         let table = format!("{role}.streamraft_registers");
         let sql = format!(
@@ -147,19 +147,21 @@ async fn with_claim(server: &Server, admin: &Client) -> [Opened; 2] {
 async fn a_failed_statement_does_not_let_another_role_use_a_second_table() {
     let server = Server::require("");
     let admin = admin(&server).await;
-    let [register, _] = with_claim(&server, &admin).await;
+    let [register, _] = with_revoked_schema(&server, &admin).await;
     for _ in 0..2 {
         assert_fails(&register, "this user cannot use").await;
     }
     assert_one_connection(&admin).await;
-    assert_cure(&address(&server, "b"), "this one would use b.").await;
+    let other = open(&address(&server, "b"), "orders").unwrap();
+    let error = other.swap(None, vec![1]).await.unwrap_err().to_string();
+    assert!(error.contains("may have a row in a."), "{error}");
 }
 
 #[tokio::test]
 async fn old_connections_do_not_block_a_move_to_another_schema() {
     let server = Server::require("");
     let admin = admin(&server).await;
-    let [first, second] = with_claim(&server, &admin).await;
+    let [first, second] = with_revoked_schema(&server, &admin).await;
     run(&admin, "grant b to a; alter user a set search_path = b").await;
     until_async(PATIENCE, async || {
         matches!((first.read().await, second.read().await), (Ok(_), Ok(_)))

@@ -7,7 +7,6 @@ use support::{PATIENCE, until_async};
 use tokio_postgres::Client;
 
 use super::{address, admin, assert_cure, count, follow, run};
-use crate::refusal;
 
 const TABLES: &str = "pg_class where relname = 'streamraft_registers' and relpersistence = 'p'";
 
@@ -142,19 +141,24 @@ async fn a_second_row_stops_every_operation_until_the_cure() {
     write(&register).await;
 }
 
+/// The error for the first write of the service "orders".
+async fn refused_row(address: &str) -> String {
+    let register = open(address, "orders").unwrap();
+    let created = register.swap(None, vec![1]).await;
+    created.expect_err(address).to_string()
+}
+
 #[tokio::test]
-async fn a_table_that_the_role_may_not_read_stops_only_its_own_services() {
+async fn a_role_creates_no_table_beside_one_that_it_may_not_read() {
     let (server, admin) = start().await;
     let [a, b] = ["a", "b"].map(|role| address(&server, role));
-    let (orders, other) = (open(&a, "orders").unwrap(), open(&b, "other").unwrap());
+    let last = write(&open(&a, "orders").unwrap()).await;
+    assert_cure(&b, "add ?schema=b to the address").await;
+    assert_eq!(count(&admin, TABLES).await, 1);
+    write(&open(&format!("{b}?schema=b"), "other").unwrap()).await;
 
-    // Two services start for the first time.
-    let last = write(&orders).await;
-    assert_eq!(version(&other).await, None, "it is not the first table");
-    write(&other).await;
     // A replica of the first service gets the other role.
-    assert_cure(&b, "a.streamraft_registers").await;
-    follow(&admin, &refusal(&b).await).await;
+    follow(&admin, &refused_row(&b).await).await;
     let moved = open(&b, "orders").unwrap();
     assert_eq!(version(&moved).await, Some(last));
     run(&admin, "revoke update on a.streamraft_registers from b").await;
@@ -162,52 +166,65 @@ async fn a_table_that_the_role_may_not_read_stops_only_its_own_services() {
     follow(&admin, &refused.unwrap_err().to_string()).await;
     write(&moved).await;
     // A policy may hide the row.
-    run(
-        &admin,
-        "alter table a.streamraft_registers enable row level security",
-    )
-    .await;
-    assert_cure(&b, "add a to the search_path").await;
-
-    // Nothing tells which services use a table of 591148c. So no second table is created, but one that exists stays in use.
-    reset(&admin).await;
-    create_as_released(&admin, "a", "orders").await;
-    assert_cure(&b, "create table b.streamraft_registers").await;
-    create_as_released(&admin, "b", "other").await;
-    assert_eq!(version(&other).await.unwrap(), "of b");
-    run(&admin, "delete from b.streamraft_registers").await;
-    write(&other).await;
-    // Both tables have a row for one service. Only the role that comes first goes on.
-    run(&admin, "update b.streamraft_registers set name = 'orders'").await;
-    assert_eq!(version(&orders).await.unwrap(), "of a");
-    assert_cure(&b, "a.streamraft_registers").await;
-    write(&orders).await;
+    let policy = "alter table a.streamraft_registers enable row level security";
+    run(&admin, policy).await;
+    assert!(refused_row(&b).await.contains("add a to the search_path"));
 }
 
 #[tokio::test]
-async fn a_second_row_is_found_although_its_replica_has_not_listed_it() {
+async fn a_role_creates_no_row_beside_a_table_that_it_may_not_read() {
     let (server, admin) = start().await;
-    let [a, b] = ["a", "b"].map(|role| address(&server, role));
-    // A replica of 591148c adds its row to a table that has a list.
-    let billing = open(&a, "billing").unwrap();
-    write(&billing).await;
-    let row = "insert into a.streamraft_registers values ('orders', '1', '')";
-    run(&admin, row).await;
-    write(&billing).await;
-    assert_cure(&b, "a.streamraft_registers").await;
-
-    // An administrator owns both tables, so no replica may write a list.
-    reset(&admin).await;
-    for role in ["a", "b"] {
-        create_as_released(&admin, role, "orders").await;
-        let table = format!("{role}.streamraft_registers");
-        let sql = format!("alter table {table} owner to test; grant all on {table} to {role}");
-        run(&admin, &sql).await;
+    let b = address(&server, "b");
+    create_as_released(&admin, "a", "orders").await;
+    create_as_released(&admin, "b", "other").await;
+    // The list of services is outdated, and no replica holds a lock.
+    let list = "comment on column a.streamraft_registers.name is 'streamraft services: []'";
+    run(&admin, list).await;
+    // Each role would take these paths to mean a schema of its own.
+    for options in ["", "?search_path=a,b", "?currentSchema=%22$user%22"] {
+        let error = refused_row(&format!("{b}{options}")).await;
+        assert!(error.contains("may have a row in a."), "{error}");
     }
-    let first = open(&a, "orders").unwrap();
-    write(&first).await;
-    assert_cure(&b, "a.streamraft_registers, and this one would use b.").await;
-    write(&first).await;
-    write(&open(&a, "orders").unwrap()).await;
-    write(&open(&b, "other").unwrap()).await;
+    // A starting replica reads both spellings of a name that has quotes.
+    assert_eq!(version(&open(&b, "'other'").unwrap()).await, None);
+
+    // The row goes into the schema that the address names, although the role could use another table.
+    run(&admin, r#"create schema "c,d" authorization b"#).await;
+    write(&open(&format!("{b}?schema=c,d"), "mail").unwrap()).await;
+    assert_eq!(count(&admin, r#""c,d".streamraft_registers"#).await, 1);
+    assert_eq!(count(&admin, "b.streamraft_registers").await, 1);
+}
+
+#[tokio::test]
+async fn a_running_replica_restores_its_row_only_where_it_was() {
+    let (server, admin) = start().await;
+    create_as_released(&admin, "a", "other").await;
+    create_as_released(&admin, "b", "orders").await;
+    let register = open(&address(&server, "b"), "orders").unwrap();
+    write(&register).await;
+    for loss in ["delete from", "drop table"] {
+        run(&admin, &format!("{loss} b.streamraft_registers")).await;
+        write(&register).await;
+        assert_eq!(count(&admin, "b.streamraft_registers").await, 1);
+    }
+
+    // The row is now hidden, and the role may write to the other table.
+    let swap_rights = "alter schema b owner to test; grant a to b";
+    run(&admin, swap_rights).await;
+    let error = register.swap(None, vec![1]).await.unwrap_err().to_string();
+    assert!(error.contains("permission denied"), "{error}");
+    assert_eq!(count(&admin, "a.streamraft_registers").await, 1);
+}
+
+#[tokio::test]
+async fn a_replica_leaves_the_signs_that_keep_a_replica_of_0_2_from_creating_a_second_row() {
+    let (server, admin) = start().await;
+    create_as_released(&admin, "a", "billing").await;
+    create_as_released(&admin, "b", "other").await;
+    let register = open(&format!("{}?schema=a", address(&server, "a")), "orders").unwrap();
+    write(&register).await;
+    let list = r#"col_description('a.streamraft_registers'::regclass, 1) it where it = 'streamraft services: ["billing", "orders"]'"#;
+    assert_eq!(count(&admin, list).await, 1);
+    let lock = "pg_locks where classid = hashtext('streamraft services: orders')::oid and objid = 'a'::regnamespace";
+    assert_eq!(count(&admin, lock).await, 1);
 }

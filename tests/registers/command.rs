@@ -6,6 +6,7 @@ mod calendar;
 mod check;
 mod container;
 mod guard;
+mod libpq;
 mod released;
 mod released_4495dd1;
 mod results;

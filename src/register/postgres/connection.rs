@@ -9,14 +9,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join3};
 use tokio::time::Instant;
-use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{
     AsyncMessage, Client, Config, Error, SimpleQueryMessage, SimpleQueryRow, Socket,
 };
-use tokio_postgres_rustls::MakeRustlsConnect;
-use tokio_rustls::rustls::ClientConfig;
 
+use super::encryption::{Encryption, Stream};
 use super::failure::Failure;
 use crate::register::LIMIT;
 use crate::runtime::blocking;
@@ -42,8 +40,7 @@ const REQUIRE_PRIMARY: &str = "do $$ begin \
         the database or the server. A provider may set it when the disk is full'; \
     end if; end $$";
 
-type Driver =
-    tokio_postgres::Connection<Socket, <MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream>;
+type Driver = tokio_postgres::Connection<Socket, Stream>;
 
 pub(super) struct Connection {
     client: Arc<Client>,
@@ -64,9 +61,9 @@ enum Activity {
 
 impl Connection {
     /// Connects to the one host in `config`, which must be a primary.
-    pub(super) async fn open(config: Config, tls: ClientConfig) -> Result<Self, Failure> {
+    pub(super) async fn open(config: Config, tls: Encryption) -> Result<Self, Failure> {
         // Hashing the password takes 0.4 s in a debug build, which would cost a leader its lease if it ran on the caller's thread.
-        let connect = async move { config.connect(MakeRustlsConnect::new(tls)).await };
+        let connect = async move { config.connect(tls).await };
         let connected = blocking::drive("streamraft-postgres", connect).await;
         let no_thread =
             |error| Failure::Local(format!("cannot start a thread for connecting: {error}"));

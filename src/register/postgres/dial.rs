@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tokio_postgres::Config;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode};
-use tokio_rustls::rustls::ClientConfig;
 
 use super::connection::Connection;
+use super::encryption::Encryption;
 use super::failure::Failure;
 use super::hosts::Host;
 use super::settings::{Origin, Settings};
@@ -41,7 +41,7 @@ pub(super) struct Dial<'a> {
     pub(super) settings: &'a Settings,
     /// The settings for tokio-postgres, with the current password and without a host.
     pub(super) config: Config,
-    pub(super) tls: ClientConfig,
+    pub(super) tls: Encryption,
     /// The server that worked last time. It is tried first.
     pub(super) last: Option<Server>,
 }

@@ -12,8 +12,38 @@ use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 
 use super::certificate::{Translated, only_key};
+use super::settings::plain;
 use crate::register::tls;
 use crate::runtime::crypto::verifier::{Chain, Trust, verifier};
+
+/// A value of `sslmode`.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Mode {
+    Disable,
+    Prefer,
+    /// `no-verify` of node-postgres: like `Require`, but the environment adds no CA.
+    NoVerify,
+    Require,
+    VerifyCa,
+    VerifyFull,
+}
+
+impl Mode {
+    pub(super) const NAMES: &str = "disable, prefer, require, verify-ca or verify-full";
+
+    /// Also reads the values of the option `ssl`.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        Some(match &*plain(text) {
+            "disable" | "false" | "no" | "off" | "0" => Self::Disable,
+            "allow" | "prefer" => Self::Prefer,
+            "noverify" => Self::NoVerify,
+            "require" => Self::Require,
+            "verifyca" => Self::VerifyCa,
+            "verifyfull" | "true" | "yes" | "on" | "1" => Self::VerifyFull,
+            _ => return None,
+        })
+    }
+}
 
 /// Which checks a server's certificate must pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -155,9 +185,9 @@ impl Trusted {
             E::NotValidYet | E::NotValidYetContext { .. } => {
                 "the server's certificate is not valid yet: check the clocks"
             }
-            E::NotValidForName | E::NotValidForNameContext { .. } => {
-                &format!("{cause}: use a name that is in the certificate, or sslmode=verify-ca")
-            }
+            E::NotValidForName | E::NotValidForNameContext { .. } => &format!(
+                "{cause}: use a name that is in the certificate, or sslmode=verify-ca with a file in sslrootcert"
+            ),
             _ if self.named.is_none() => &format!(
                 "the system does not trust the server's certificate ({cause}): add a file with its CA, or with the \
                  certificate itself if it is self-signed, to the address: &sslrootcert=/path/ca.pem"

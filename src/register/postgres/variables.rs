@@ -1,167 +1,203 @@
-//! The protection that libpq's environment variables demand.
+//! The protection that libpq's environment variables and files demand.
 //!
 //! `psql` takes options from the environment if the address lacks them, so an operator relies on them. Only demands count here: a
 //! variable may be meant for another server, so it never takes protection away. `PGHOST`, `PGPORT`, `PGDATABASE` and `PGOPTIONS` are
 //! never read, because they would move the register of a running service.
 
+use std::env;
+use std::path::Path;
+
+use super::hosts::Host;
 use super::settings::plain;
+use super::sslmode::Mode;
+use crate::register::source::tidy;
 
 /// The options of an address that a variable can supply.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Default)]
 pub(super) struct Protection {
-    pub(super) sslmode: Option<String>,
-    pub(super) sslrootcert: Option<String>,
+    pub(super) mode: Option<Mode>,
+    /// `sslrootcert`
+    pub(super) roots: Option<String>,
+    /// As it is written in a URL.
     pub(super) channel_binding: Option<String>,
+    /// `ssl_min_protocol_version`
+    pub(super) needs_tls13: Option<bool>,
+    /// The address has a `gssencmode`, which never demands GSSAPI.
+    pub(super) waives_gssapi: bool,
+}
+
+/// A variable, or a file in the home directory, whose demand is unknown or cannot be met.
+pub(super) struct Unusable {
+    pub(super) name: &'static str,
+    pub(super) problem: String,
 }
 
 impl Protection {
     /// Fills in the options that the address lacks. Returns the source of each, for errors.
-    ///
-    /// `get` looks up a variable that is not empty, and `exists` a file.
-    pub(super) fn complete(
-        &mut self,
-        get: impl Fn(&str) -> Option<String>,
-        exists: impl Fn(&str) -> bool,
-    ) -> Result<Vec<String>, String> {
+    pub(super) fn complete(&mut self, hosts: &[Host]) -> Result<Vec<String>, Unusable> {
+        // This verifies the server, and is the way out for a process that has the unsupported variables for another client.
+        let is_verified = self.mode == Some(Mode::VerifyFull);
+        // libpq uses no TLS on a Unix socket, whatever the variables say.
+        let has_tcp = !hosts.iter().all(Host::is_unix);
         let mut sources = Vec::new();
-        let mut usual_roots = None;
-        if self.sslmode.is_none() {
-            refuse_unsupported(&get)?;
-            if let Some((source, mode)) = demanded_mode(&get) {
-                sources.push(source);
-                self.sslmode = Some(mode);
-                // Whoever sets the mode in a variable has the CA where libpq looks for it.
-                let usual = get("HOME").map(|home| home + "/.postgresql/root.crt");
-                usual_roots = usual.filter(|it| exists(it));
-            }
-        }
-        let mode = plain(self.sslmode.as_deref().unwrap_or_default());
-        // Under `require`, libpq ignores a missing file. Under `prefer`, it goes on without TLS if the check fails.
-        let counts = |roots: &String| match &*mode {
-            "verifyca" | "verifyfull" => true,
-            "require" => roots == "system" || exists(roots),
-            "" => roots == "system",
-            _ => false,
-        };
-        if self.sslrootcert.is_none() {
-            let named = get("PGSSLROOTCERT").map(|it| (format!("PGSSLROOTCERT={it}"), it));
-            let roots = named.or(usual_roots.map(|it| (it.clone(), it)));
-            if let Some((source, roots)) = roots.filter(|(_, it)| counts(it)) {
-                sources.push(source);
-                self.sslrootcert = Some(roots);
-            } else if mode == "verifyca" && !sources.is_empty() {
-                // libpq would refuse. Anybody can get some certificate from a public CA, so the name in it must count.
-                self.sslrootcert = Some("system".to_owned());
-            }
-        }
-        if self.channel_binding.is_none()
-            && get("PGCHANNELBINDING").is_some_and(|it| plain(&it) == "require")
+        if self.mode.is_none()
+            && let Some((name, mode)) = demanded_mode()?.filter(|_| has_tcp)
         {
+            sources.push(format!("{name}={}", get(name).unwrap_or_default()));
+            self.mode = Some(mode);
+        }
+        if self.roots.is_none()
+            && has_tcp
+            && let Some((source, roots)) = demanded_roots(self.mode.unwrap_or(Mode::Prefer))?
+        {
+            sources.push(source);
+            self.roots = Some(roots);
+        }
+        if self.channel_binding.is_none() && is_required("PGCHANNELBINDING")? {
             sources.push("PGCHANNELBINDING=require".to_owned());
             self.channel_binding = Some("require".to_owned());
         }
+        if self.needs_tls13.is_none()
+            && read("PGSSLMINPROTOCOLVERSION", "TLSv1.2 or TLSv1.3", needs_tls13)? == Some(true)
+        {
+            sources.push("PGSSLMINPROTOCOLVERSION=TLSv1.3".to_owned());
+            self.needs_tls13 = Some(true);
+        }
+        if !is_verified {
+            self.refuse_unsupported(hosts)?;
+        }
         Ok(sources)
     }
+
+    /// Fails if libpq would make a check that this client cannot make.
+    fn refuse_unsupported(&self, hosts: &[Host]) -> Result<(), Unusable> {
+        let checks_issuer = match self.mode {
+            Some(Mode::Disable) => false,
+            Some(Mode::VerifyCa | Mode::VerifyFull) => true,
+            _ => self.roots.is_some(),
+        };
+        let has_socket = hosts.iter().any(Host::is_unix);
+        let is_set = |name| (name, get(name).is_some());
+        let crl = ("~/.postgresql/root.crl", in_home("root.crl").is_some());
+        let gssapi = !self.waives_gssapi && is_required("PGGSSENCMODE")?;
+        let demands = [
+            (is_set("PGSSLCRL"), checks_issuer),
+            (is_set("PGSSLCRLDIR"), checks_issuer),
+            (crl, checks_issuer),
+            (is_set("PGGSSENCMODE"), gssapi),
+            (is_set("PGREQUIREAUTH"), true),
+            (is_set("PGREQUIREPEER"), has_socket),
+        ];
+        let mut demands = demands.into_iter();
+        let Some(((name, _), _)) = demands.find(|((_, is_set), counts)| *is_set && *counts) else {
+            return Ok(());
+        };
+        let way_out = match has_socket {
+            true => "",
+            false => ", or write sslmode=verify-full in the address to connect without it",
+        };
+        let problem = format!("the register in Postgres does not support this: remove it{way_out}");
+        Err(Unusable { name, problem })
+    }
 }
 
-/// The variable as it is set, and its mode. An unknown mode counts, so that it is refused.
-fn demanded_mode(get: impl Fn(&str) -> Option<String>) -> Option<(String, String)> {
-    let Some(mode) = get("PGSSLMODE") else {
-        let legacy = get("PGREQUIRESSL").filter(|it| it.starts_with('1'));
-        return legacy.map(|it| (format!("PGREQUIRESSL={it}"), "require".to_owned()));
+/// Whether this `ssl_min_protocol_version` rules out TLS 1.2, which is the oldest version that rustls has.
+pub(super) fn needs_tls13(version: &str) -> Option<bool> {
+    match &*plain(version) {
+        "tlsv1" | "tlsv1.1" | "tlsv1.2" => Some(false),
+        "tlsv1.3" => Some(true),
+        _ => None,
+    }
+}
+
+/// The value without what shells and env files leave around it. An empty variable counts as unset.
+pub(super) fn get(name: &str) -> Option<String> {
+    let value = env::var_os(name)?;
+    Some(tidy(&value.to_string_lossy()).to_owned()).filter(|it| !it.is_empty())
+}
+
+/// An unknown value is an error, because it may be a mistyped demand.
+fn read<T>(
+    name: &'static str,
+    expected: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, Unusable> {
+    let unknown = |value: &str| Unusable {
+        name,
+        problem: format!("{} is unknown: write only {expected}", shown(value)),
     };
-    let is_weak = matches!(
-        &*plain(&mode),
-        "disable" | "false" | "no" | "off" | "0" | "allow" | "prefer"
-    );
-    (!is_weak).then(|| (format!("PGSSLMODE={mode}"), mode))
+    get(name)
+        .map(|it| parse(&it).ok_or_else(|| unknown(&it)))
+        .transpose()
 }
 
-fn refuse_unsupported(get: impl Fn(&str) -> Option<String>) -> Result<(), String> {
-    let is_demand =
-        |name: &&str| get(name).is_some_and(|it| *name != "PGGSSENCMODE" || it == "require");
-    let names = ["PGSSLCRL", "PGSSLCRLDIR", "PGREQUIREAUTH", "PGGSSENCMODE"];
-    names.into_iter().find(is_demand).map_or(Ok(()), |name| {
-        Err(format!(
-            "{name} is not supported: remove it, or add sslmode=verify-full to the address to connect without it"
-        ))
-    })
+/// The first word of a value. A missing line break can put a password behind it.
+fn shown(value: &str) -> String {
+    match value.split_once(|c: char| c.is_whitespace() || "&;".contains(c)) {
+        Some((word, _)) => format!("{:?}", format!("{word} ...")),
+        None => format!("{value:?}"),
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn is_required(name: &'static str) -> Result<bool, Unusable> {
+    let parse = |value: &str| match &*plain(value) {
+        "require" => Some(true),
+        "prefer" | "disable" => Some(false),
+        _ => None,
+    };
+    Ok(read(name, "disable, prefer or require", parse)? == Some(true))
+}
 
-    /// The mode, the CA and the channel binding, with `-` for none.
-    fn options(text: &str) -> Protection {
-        let mut words = text.split(' ').map(|it| (it != "-").then(|| it.to_owned()));
-        let [sslmode, sslrootcert, channel_binding] = [(); 3].map(|()| words.next().flatten());
-        Protection {
-            sslmode,
-            sslrootcert,
-            channel_binding,
-        }
+/// The variable that demands TLS, and its mode.
+fn demanded_mode() -> Result<Option<(&'static str, Mode)>, Unusable> {
+    let is_demand = |mode: &Mode| !matches!(mode, Mode::Disable | Mode::Prefer);
+    if let Some(mode) = read("PGSSLMODE", Mode::NAMES, Mode::parse)? {
+        return Ok(is_demand(&mode).then_some(("PGSSLMODE", mode)));
     }
+    let legacy = read("PGREQUIRESSL", "0 or 1", Mode::parse)?.filter(is_demand);
+    Ok(legacy.map(|_| ("PGREQUIRESSL", Mode::Require)))
+}
 
-    #[test]
-    fn a_variable_only_adds_protection_where_the_address_is_silent() {
-        for (address, variables, expected) in [
-            ("-", "PGHOST=other", Ok("-")),
-            ("-", "PGSSLMODE=require", Ok("require")),
-            ("-", "PGREQUIRESSL=1", Ok("require")),
-            ("-", "PGREQUIRESSL=0", Ok("-")),
-            ("-", "PGSSLMODE=prefer PGREQUIRESSL=1", Ok("-")),
-            ("-", "PGSSLMODE=disable", Ok("-")),
-            ("-", "PGSSLMODE=Off", Ok("-")),
-            ("-", "PGSSLMODE=requier", Ok("requier")),
-            ("disable", "PGSSLMODE=verify-full", Ok("disable")),
-            ("-", "PGSSLROOTCERT=/ca", Ok("-")),
-            ("-", "PGSSLROOTCERT=system", Ok("- system")),
-            ("require", "PGSSLROOTCERT=/ca", Ok("require /ca")),
-            ("require", "PGSSLROOTCERT=missing", Ok("require")),
-            (
-                "verify-full",
-                "PGSSLROOTCERT=missing",
-                Ok("verify-full missing"),
-            ),
-            (
-                "verify-full /own",
-                "PGSSLROOTCERT=/ca",
-                Ok("verify-full /own"),
-            ),
-            ("verify-full", "HOME=/me", Ok("verify-full")),
-            ("verify-ca", "", Ok("verify-ca")),
-            (
-                "-",
-                "PGSSLMODE=verify-ca HOME=/me",
-                Ok("verify-ca /me/.postgresql/root.crt"),
-            ),
-            (
-                "-",
-                "PGSSLMODE=verify-ca HOME=missing",
-                Ok("verify-ca system"),
-            ),
-            ("-", "PGCHANNELBINDING=require", Ok("- - require")),
-            ("-", "PGCHANNELBINDING=disable", Ok("-")),
-            ("- - prefer", "PGCHANNELBINDING=require", Ok("- - prefer")),
-            ("-", "PGGSSENCMODE=disable", Ok("-")),
-            ("-", "PGGSSENCMODE=require", Err("PGGSSENCMODE")),
-            ("-", "PGSSLCRL=/list", Err("PGSSLCRL")),
-            ("require", "PGSSLCRL=/list", Ok("require")),
-        ] {
-            let get = |name: &str| {
-                let mut all = variables.split(' ').filter_map(|it| it.split_once('='));
-                all.find(|it| it.0 == name).map(|it| it.1.to_owned())
-            };
-            let mut found = options(address);
-            match (found.complete(get, |path| path.starts_with('/')), expected) {
-                (Ok(sources), Ok(expected)) => {
-                    assert_eq!(found, options(expected), "{address}, {variables}");
-                    assert_eq!(sources.is_empty(), address == expected, "{variables}");
-                }
-                (Err(error), Err(name)) => assert!(error.starts_with(name), "{error}"),
-                (found, _) => panic!("{address}, {variables}: {found:?}"),
-            }
-        }
+/// The source of the CAs that libpq would check in this mode, and their `sslrootcert`.
+fn demanded_roots(mode: Mode) -> Result<Option<(String, String)>, Unusable> {
+    const NAME: &str = "PGSSLROOTCERT";
+
+    // Under `prefer`, libpq goes on without TLS if the check fails.
+    let checks_file = matches!(mode, Mode::Require | Mode::VerifyCa | Mode::VerifyFull);
+    let as_typed = env::var(NAME).ok().filter(|it| Path::new(it).exists());
+    let Some(path) = as_typed.or_else(|| get(NAME)) else {
+        let usual = in_home("root.crt").filter(|_| checks_file);
+        return Ok(usual.map(|it| (it.clone(), it)));
+    };
+    let found = |path: &str| Ok(Some((format!("{NAME}={path}"), path.to_owned())));
+    // Under `require`, libpq ignores a missing file. But with a comment, `~` or `$HOME`, an existing file was probably meant.
+    let is_plain = path
+        .chars()
+        .all(|c| c.is_alphanumeric() || r"/\.:_-@+ ".contains(c));
+    if path.eq_ignore_ascii_case("system") && (checks_file || mode == Mode::Prefer) {
+        found("system")
+    } else if checks_file && Path::new(&path).exists() {
+        found(&path)
+    } else if !checks_file || mode == Mode::Require && is_plain {
+        Ok(None)
+    } else {
+        let problem = format!(
+            "this user finds no file {}: write only the full path of the CA's certificate",
+            shown(&path)
+        );
+        Err(Unusable {
+            name: NAME,
+            problem,
+        })
     }
+}
+
+/// The path of this file of libpq, if it exists. Without `HOME`, as in a system service, the user database knows the directory.
+fn in_home(file: &str) -> Option<String> {
+    let directory = match cfg!(windows) {
+        true => Path::new(&env::var_os("APPDATA")?).join("postgresql"),
+        false => env::home_dir()?.join(".postgresql"),
+    };
+    let path = directory.join(file);
+    path.exists().then(|| path.to_string_lossy().into_owned())
 }

@@ -318,8 +318,13 @@ fn a_variable_of_libpq_counts_if_it_demands_tls() {
             1,
             "adds PGCHANNELBINDING=require",
         ),
-        (&url, "PGSSLMODE=requier", 2, "adds PGSSLMODE=requier"),
-        (&url, "PGSSLCRL=list", 2, "PGSSLCRL is not supported"),
+        (
+            &url,
+            "PGSSLMODE=requier",
+            2,
+            "PGSSLMODE: \"requier\" is unknown",
+        ),
+        (&url, "PGSSLMODE=verify-ca PGSSLCRL=list", 2, "PGSSLCRL: "),
         (
             &url,
             "PGSSLROOTCERT=ca.pem",

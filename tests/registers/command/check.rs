@@ -304,6 +304,8 @@ fn a_variable_of_libpq_counts_if_it_demands_tls() {
     let server = Server::require(&format!("-h 127.0.0.1 -p {}", port.address().port()));
     let url = format!("postgres://test@{}/postgres", port.address());
     let (plain, socket) = (format!("{url}?sslmode=disable"), address(&server, "test"));
+    let verified = format!("{url}?sslmode=verify-full");
+    let unbound = format!("{url}?channel_binding=prefer");
     let both = socket.replace(" port=", ",127.0.0.1 port=");
     for (address, variable, code, text) in [
         (
@@ -332,6 +334,15 @@ fn a_variable_of_libpq_counts_if_it_demands_tls() {
             "ignored: add sslrootcert=ca.pem",
         ),
         (&url, "PGHOST=/missing PGDATABASE=missing", 0, ""),
+        (&url, "PGREQUIRESSL=1", 1, "adds PGREQUIRESSL=1"),
+        (&url, "PGREQUIRESSL=0", 0, ""),
+        (&url, "PGSSLMODE=prefer PGREQUIRESSL=1", 0, ""),
+        (&url, "PGSSLMODE=Off PGGSSENCMODE=disable", 0, ""),
+        (&url, "PGSSLROOTCERT=system", 1, "adds PGSSLROOTCERT=system"),
+        (&url, "PGREQUIREAUTH=md5", 2, "PGREQUIREAUTH: "),
+        (&verified, "PGREQUIREAUTH=md5", 1, "does not support TLS"),
+        (&url, "PGCHANNELBINDING=disable", 0, ""),
+        (&unbound, "PGCHANNELBINDING=require", 0, ""),
         (&plain, "PGSSLMODE=require", 0, ""),
         (&socket, "PGSSLMODE=require", 0, ""),
         (&both, "PGSSLMODE=require", 0, ""),

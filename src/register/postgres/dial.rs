@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tokio_postgres::Config;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode};
-use tokio_rustls::rustls::ClientConfig;
 
 use super::connection::Connection;
+use super::encryption::Encryption;
 use super::failure::Failure;
 use super::hosts::Host;
-use super::settings::Settings;
+use super::settings::{Origin, Settings};
 use crate::register::race::{look_up, prefer, race};
 use crate::runtime::clock::seed;
 
@@ -41,7 +41,7 @@ pub(super) struct Dial<'a> {
     pub(super) settings: &'a Settings,
     /// The settings for tokio-postgres, with the current password and without a host.
     pub(super) config: Config,
-    pub(super) tls: ClientConfig,
+    pub(super) tls: Encryption,
     /// The server that worked last time. It is tried first.
     pub(super) last: Option<Server>,
 }
@@ -105,7 +105,7 @@ impl Dial<'_> {
             config.hostaddr(ip);
         }
         // As in libpq, a variable demands no TLS on a Unix socket.
-        if host.is_unix() && !self.settings.variables_note.is_empty() {
+        if host.is_unix() && self.settings.protection_origin == Origin::Environment {
             config.ssl_mode(SslMode::Disable);
         }
         let connection = Connection::open(config, self.tls.clone()).await?;

@@ -63,7 +63,10 @@ impl Source {
     }
 
     pub(super) fn mask_error(&self, error: &RegisterError) -> RegisterError {
-        RegisterError::about(error.subject, self.mask(&error.detail))
+        RegisterError {
+            detail: self.mask(&error.detail),
+            ..*error
+        }
     }
 
     /// `text` without any password of the first or the current address.

@@ -42,19 +42,23 @@ impl ReplicaConfig {
     /// The register that the settings name.
     pub(crate) fn open_register(&self) -> Result<Option<Opened>, ReplicaError> {
         let name = self.service_name();
+        let setting = self.name(self.register_field().unwrap_or_default());
         let opened = match (&self.register, &self.register_file) {
             (None, None) => return Ok(None),
-            (Some(Hidden(address)), None) => open(address, name).map_err(|it| it.to_string()),
-            (None, Some(Hidden(file))) => {
-                Opened::from_file(file, name).map_err(|it| it.to_string())
+            (Some(Hidden(address)), None) => open(address, name),
+            (None, Some(Hidden(file))) => Opened::from_file(file, name),
+            (Some(_), Some(_)) => {
+                let problem = format!(
+                    "{} is also set: remove one of the two",
+                    self.name("register")
+                );
+                return Err(invalid_setting(setting, problem));
             }
-            (Some(_), Some(_)) => Err(format!(
-                "{} is also set: remove one of the two",
-                self.name("register")
-            )),
         };
-        let setting = self.name(self.register_field().unwrap_or_default());
-        let opened = opened.map_err(|problem| invalid_setting(setting, problem))?;
+        let opened = opened.map_err(|error| match error.variable {
+            Some(variable) => invalid_setting(variable.to_owned(), error.detail),
+            None => invalid_setting(setting, error.to_string()),
+        })?;
         Ok(Some(opened))
     }
 }

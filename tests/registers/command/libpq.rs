@@ -74,7 +74,7 @@ impl Lab {
         let (code, text) = match outcome {
             Connects => (0, ""),
             Fails(text) => (1, text),
-            Invalid(text) => (2, text),
+            Invalid(text) => (2, &*format!("streamraft: {text}")),
         };
         let line = format!("{variables} $S check --name job --register '{address}'");
         let output = self.shell.expect(&line, code, text);
@@ -204,5 +204,10 @@ fn the_ca_in_the_home_directory_counts_as_in_psql() {
         0,
         "",
     );
-    lab.compare("", "?sslmode=require", true, Invalid("root.crl"));
+    lab.compare(
+        "",
+        "?sslmode=require",
+        true,
+        Invalid("~/.postgresql/root.crl: "),
+    );
 }

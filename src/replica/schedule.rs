@@ -1,5 +1,6 @@
 //! [`Schedule`]: work that the leader runs at given times, and its options.
 
+mod clock;
 mod log;
 mod runner;
 mod watch;
@@ -16,8 +17,10 @@ use tracing::Instrument;
 
 use super::watermark::WatermarkHandle;
 use crate::leadership::{Leadership, ManualLeadership, Term, work::runs::Outcome};
+use clock::Clock;
 use runner::{Runner, beside, move_on_request};
 
+pub(super) use clock::ClockLink;
 pub use runner::NoRetry;
 
 /// A timer is never exact, so a shorter limit would skip runs on a healthy leader.
@@ -44,22 +47,23 @@ struct Sources {
     leadership: Leadership,
     watermark: WatermarkHandle,
     calendar: Box<dyn Fn(SystemTime) -> Option<SystemTime> + Send + Sync>,
-    clock: Box<dyn Fn() -> SystemTime + Send + Sync>,
+    clock: Clock,
     /// Set while the schedule waits for another replica to take over.
     wants_move: tokio::sync::watch::Sender<bool>,
 }
 
 impl Schedule {
-    pub(crate) fn new(
+    pub(super) fn new(
         leadership: &Leadership,
         watermark: WatermarkHandle,
+        link: ClockLink,
         calendar: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
     ) -> Self {
         let sources = Sources {
             leadership: leadership.named(&watermark.name),
             watermark,
             calendar: Box::new(calendar),
-            clock: Box::new(SystemTime::now),
+            clock: Clock::new(link),
             wants_move: tokio::sync::watch::Sender::new(false),
         };
         let runner = Runner::default();
@@ -137,8 +141,10 @@ impl Schedule {
     }
 
     /// Replaces the system clock, for [a test](ManualLeadership::schedule).
+    ///
+    /// The replica also [reports](crate::guide::schedules#if-a-clock-is-wrong) this clock to the other replicas, so give all schedules the same one.
     pub fn clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
-        self.sources.clock = Box::new(now);
+        self.sources.clock.replace(Arc::new(now));
         self
     }
 
@@ -182,11 +188,6 @@ impl Schedule {
 }
 
 impl Sources {
-    fn date(&self) -> u64 {
-        let since = (self.clock)().duration_since(UNIX_EPOCH);
-        u64::try_from(since.unwrap_or_default().as_millis()).map_or(MAX_TIME, |it| it.min(MAX_TIME))
-    }
-
     fn next(&self, after: u64) -> Option<u64> {
         let since = (self.calendar)(to_date(after))?.duration_since(UNIX_EPOCH);
         Some(millis(since.unwrap_or_default())).filter(|time| *time <= MAX_TIME)
@@ -229,6 +230,7 @@ impl ManualLeadership {
         Schedule::new(
             &self.leadership(),
             WatermarkHandle::without_node("manual"),
+            ClockLink::default(),
             calendar,
         )
     }

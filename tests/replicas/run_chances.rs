@@ -195,6 +195,30 @@ fn a_clock_that_is_set_back_repeats_no_run() {
     });
 }
 
+/// Standbys without a schedule report no date, and neither do those of 0.2.0. One such standby could not overrule the leader anyway.
+#[test]
+fn a_new_leader_waits_briefly_for_silent_standbys_and_skips_no_run_for_that() {
+    for (standbys, is_delayed) in [(1, false), (2, true)] {
+        Service::run(async |service| {
+            let attempts = Attempts::default();
+            start(service, |it| it, &attempts, async |_| Ok(()));
+            service.at(1_000).await;
+            service.stop(0);
+            service.at(2_000).await;
+            (0..=standbys).for_each(|_| service.start());
+            service.at(6_000).await;
+            let strict = |it: Schedule| it.skip_missed(secs(1));
+            start(service, strict, &attempts, async |_| Ok(()));
+            service.at(DUE - 400).await;
+            service.stop(service.leader());
+            service.at(DUE + 1_100).await;
+            assert_eq!(attempts.get(), u32::from(!is_delayed), "{standbys}");
+            service.at(DUE + 1_700).await;
+            assert_eq!(attempts.get(), 1, "{:#?}", service.log.lines());
+        });
+    }
+}
+
 #[test]
 fn a_completed_job_returns_its_status_although_the_register_never_stored_it() {
     // The stop comes while the work runs, while its status waits for the register, or after the lease has ended.

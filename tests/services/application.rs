@@ -224,12 +224,10 @@ impl App {
                 schedule = schedule.run_each_missed(Duration::MAX);
             }
             let job = schedule
-                .clock(self.world.clock())
+                .clock(self.process.clock_error.apply(self.world.clock()))
                 .run(async move |time, term| {
                     let ledger = &app.world.ledger;
-                    if time > app.world.clock()() {
-                        ledger.fail(Safety::EarlyRun, format!("{time:?} is not due yet"));
-                    }
+                    app.world.check_time_of_run(time);
                     ledger.on_run(app.process.pid, seconds(time), &app.world.plan);
                     // Unlike the jobs, a run holds its guard while it works.
                     let access = state.as_ref().map(|it| app.timed(it.access(&term)));

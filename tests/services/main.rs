@@ -6,6 +6,7 @@
 mod allowances;
 mod application;
 mod cache;
+mod clocks;
 mod coincidences;
 mod common_causes;
 mod consumer;

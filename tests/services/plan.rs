@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::consumer::{self, Consumer};
 use crate::register::{Access, Outage};
-use crate::{cache, common_causes, lasting_causes, slow_host};
+use crate::{cache, clocks, common_causes, lasting_causes, slow_host};
 
 /// The keys of the service. Slow work of the shares affects only the share of key 0.
 pub(crate) const KEYS: u8 = 8;
@@ -145,6 +145,10 @@ pub(crate) enum Event {
     BreakJob(Target, Duration),
     /// A follower gets the highest priority. The number is an index, as in [`Target::Any`].
     Prefer(usize),
+    /// The wall clock of one replica is wrong by so many seconds.
+    WrongClock(Target, i64, Duration),
+    /// All hosts are suspended for so many seconds.
+    Suspend(i64),
 }
 
 impl Event {
@@ -190,9 +194,8 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn random(seed: u64) -> Self {
-        cache::add(slow_host::add(consumer::add(Self::with_lasting_causes(
-            seed,
-        ))))
+        let plan = consumer::add(Self::with_lasting_causes(seed));
+        cache::add(clocks::add(slow_host::add(plan)))
     }
 
     pub(crate) fn with_lasting_causes(seed: u64) -> Self {
@@ -250,6 +253,8 @@ impl Plan {
                     | Event::Unfit(..)
                     | Event::BreakJob(..)
                     | Event::Prefer(_)
+                    | Event::WrongClock(..)
+                    | Event::Suspend(_)
             )
         };
         !(self.is_gentle() || self.events.iter().all(keeps_replicas))
@@ -348,6 +353,7 @@ impl Plan {
             | Event::Stall(_, time)
             | Event::Unfit(_, time)
             | Event::BreakJob(_, time)
+            | Event::WrongClock(_, _, time)
             | Event::Partition(_, time, _)
             | Event::Outage(_, time)
             | Event::LoseRegister(_, _, time)

@@ -18,6 +18,8 @@ pub(crate) enum Safety {
     LateRequest,
     NoState,
     EarlyRun,
+    /// A schedule still goes by the date from before a suspend.
+    StaleRun,
     RepeatedRun,
     RepeatedJob,
     /// The consumer has skipped an item, or committed one out of order.

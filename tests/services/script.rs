@@ -236,6 +236,14 @@ async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
             process.is_job_broken.set(false);
         }
         Event::Prefer(index) => health::prefer_follower(world, index)?,
+        Event::WrongClock(target, error, time) => {
+            let process = pick(world, target)?;
+            world.ledger.note(Some(process.pid), "gets a wrong clock");
+            process.clock_error.add(error);
+            sleep(time).await;
+            process.clock_error.add(-error);
+        }
+        Event::Suspend(seconds) => world.suspend(seconds),
         Event::SlowRegister(latency, time) => {
             record(None, time + 2 * latency);
             world.register.set_latency(latency);

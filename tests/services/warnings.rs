@@ -314,6 +314,9 @@ fn is_justified(line: &Line, timeline: &Timeline, plan: &Plan) -> bool {
             && own.any(|it| it.meets(recent))
             && (is_hidden || !admitted.any(|it| it.within(recent) == Some(recent)));
     }
+    if has("correct the clock") {
+        return plan.steps_clocks();
+    }
     // No plan has the causes of these.
     let causes = [
         "the job has returned",
@@ -323,7 +326,6 @@ fn is_justified(line: &Line, timeline: &Timeline, plan: &Plan) -> bool {
         "a copy of another",
         "edited by hand",
         "has panicked",
-        "correct the clock",
     ];
     !causes.into_iter().any(has)
 }

@@ -14,6 +14,7 @@ use support::traces::listen;
 use tracing::Level;
 
 use crate::application::{self, Database};
+use crate::clocks::Offset;
 use crate::consumer::Queue;
 use crate::executor::{Executor, Pid};
 use crate::ledger::Ledger;
@@ -48,6 +49,7 @@ pub(crate) struct Process {
     pub(crate) is_job_broken: Cell<bool>,
     /// The number of partitions that cut it off.
     pub(crate) cuts: Cell<u32>,
+    pub(crate) clock_error: Offset,
 }
 
 impl Process {
@@ -68,6 +70,9 @@ pub(crate) struct World {
     pub(crate) settings: Cell<Settings>,
     /// Work fails and hangs only while this is set.
     pub(crate) is_troubled: Cell<bool>,
+    /// The length of all suspends, and the date after the last one.
+    pub(crate) slept: Offset,
+    pub(crate) resumed_at: Cell<Option<SystemTime>>,
     rng: RefCell<Rng>,
     processes: RefCell<BTreeMap<Pid, Rc<Process>>>,
 }
@@ -88,6 +93,8 @@ impl World {
                 register: Connection::to(Store::new(Fault::None), plan.has_write_limit),
                 settings: Cell::new(plan.settings),
                 is_troubled: Cell::new(false),
+                slept: Offset::default(),
+                resumed_at: Cell::new(None),
                 rng: RefCell::new(Rng::seed_from_u64(!plan.seed)),
                 processes: RefCell::default(),
                 plan,
@@ -110,10 +117,11 @@ impl World {
         choose(&mut self.rng.borrow_mut())
     }
 
-    /// A wall clock that follows the virtual time.
+    /// The true date, which follows the virtual time.
     pub(crate) fn clock(&self) -> impl Fn() -> SystemTime + use<> {
         let origin = self.ledger.origin;
-        move || UNIX_EPOCH + Duration::from_secs(START) + origin.elapsed()
+        let awake = move || UNIX_EPOCH + Duration::from_secs(START) + origin.elapsed();
+        self.slept.apply(awake)
     }
 
     pub(crate) fn process(&self, pid: Pid) -> Rc<Process> {
@@ -174,6 +182,7 @@ impl World {
             is_killed: Cell::new(false),
             is_job_broken: Cell::new(false),
             cuts: Cell::new(0),
+            clock_error: Offset::default(),
         });
         self.processes.borrow_mut().insert(pid, Rc::clone(&process));
         self.ledger.on_start(pid, settings);

@@ -205,6 +205,10 @@ fn the_encoding_of_messages_between_replicas_never_changes() {
             "anywhere_register_checked",
             register_election::Message::RegisterChecked(Some(300)),
         ),
+        (
+            "anywhere_date",
+            register_election::Message::Date(1_800_000_000_000),
+        ),
         ("anywhere_abstain", register_election::Message::Abstain),
         (
             "anywhere_finished",

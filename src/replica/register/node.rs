@@ -27,6 +27,7 @@ use crate::register::Register;
 use crate::register_election::shares::MAX_SHARES;
 use crate::register_election::{Election, Input, ReplicaId, Settings};
 use crate::replica::config::{invalid_setting, tidy};
+use crate::replica::schedule::ClockLink;
 use crate::replica::shares::ShareViews;
 use crate::replica::watermark::{WatermarkHandle, Watermarks};
 use crate::replica::{ReplicaConfig, ReplicaError, Schedule, Shares, service};
@@ -121,6 +122,8 @@ pub struct RegisterNode {
     run_blocker: Option<Pin<Box<dyn Future<Output = Infallible> + Send>>>,
     shares: Option<ShareViews>,
     watermarks: Watermarks,
+    /// `None`: this replica has no schedule, so it reports no date.
+    clocks: Option<ClockLink>,
     #[cfg(feature = "cli")]
     pub(in crate::replica) journal: Option<crate::replica::for_cli::JournalLink>,
     /// A job has failed and needs a new token. The other jobs of this leadership may finish until then.
@@ -216,6 +219,7 @@ impl RegisterNode {
             run_blocker: None,
             shares: None,
             watermarks: Watermarks::new(),
+            clocks: None,
             #[cfg(feature = "cli")]
             journal: None,
             finish_until: None,
@@ -317,7 +321,8 @@ impl RegisterNode {
         calendar: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
     ) -> Result<Schedule, ReplicaError> {
         let watermark = self.watermark(tidy(name))?;
-        Ok(Schedule::new(&self.leadership, watermark, calendar))
+        let link = self.clocks.get_or_insert_default().clone();
+        Ok(Schedule::new(&self.leadership, watermark, link, calendar))
     }
 
     /// Lets the register store a growing number under this name.

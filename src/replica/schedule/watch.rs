@@ -55,7 +55,7 @@ fn report(
     let ask = || {
         (
             mark,
-            sources.next(if mark == 0 { sources.date() } else { mark }),
+            sources.next(if mark == 0 { sources.clock.own() } else { mark }),
         )
     };
     unplanned.take_if(|(of, _)| *of != mark);

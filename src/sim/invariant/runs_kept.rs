@@ -13,6 +13,7 @@ use crate::types::id::Id;
 /// - No time runs again while the register has it, or twice in a schedule that is "at most once".
 /// - No time runs that lies before its calendar came into force.
 /// - A schedule that runs each time at least once skips none while its calendar stays, even if the register loses its value.
+/// - No leader goes by a date that is ahead of two other readings.
 /// - A replica that finds that the register has lost its watermarks puts them back, and adds none that the register never had.
 #[derive(Debug)]
 pub(in crate::sim) struct RunsKept<I> {
@@ -164,6 +165,11 @@ impl<I: Id> Invariant<Node<I>> for RunsKept<I> {
                 checked.map_err(|problem| format!("schedule {}: {problem}", schedule.name))
             });
         };
+        if let Some((date, limit)) = replica.clock.as_ref().and_then(|it| it.too_early) {
+            return Err(format!(
+                "{node:?} goes by {date}, but its readings allow only {limit}"
+            ));
+        }
         let election = &replica.election;
         // This replica has read the first record after a deletion, and has nothing more to do about it.
         let has_accepted_loss = record.is_some_and(|it| it.token == 0 && it.holder().is_none())

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::schedules::{self, Schedule};
+use super::schedules::{self, Clock, Schedule};
 use super::staging::Staging;
 use super::{Letter, Mail, Process, Stored, date};
+use crate::register_election::readings::Reading;
 use crate::register_election::{self, Action, Input, Record, Settings, VersionedRecord};
 use crate::sim::protocol::Output;
 use crate::sim::register::{Done, Operation, Outcome};
@@ -27,6 +28,10 @@ pub(in crate::sim) struct Replica<I> {
     /// The shares whose work has failed here lately, and until when they count as unfit.
     unfit: BTreeMap<u32, Instant>,
     pub(in crate::sim) schedules: Vec<Schedule>,
+    /// `None`: this process reports no date, and its schedules go by its own.
+    pub(in crate::sim) clock: Option<Clock<Process<I>>>,
+    /// The dates of the machines differ, so that reports matter.
+    are_dates_wrong: bool,
     /// The longest lifetime of all machines, so that their schedules agree.
     period: Duration,
     pub(in crate::sim) staging: Option<Box<Staging<I>>>,
@@ -42,6 +47,7 @@ impl<I: Id> Replica<I> {
         me: Process<I>,
         settings: Settings,
         period: Duration,
+        are_dates_wrong: bool,
         register: I,
         running: Rc<()>,
         now: Instant,
@@ -75,7 +81,11 @@ impl<I: Id> Replica<I> {
         for schedule in &schedules {
             election.handle(now, Input::RaiseMark(schedule.name.to_owned(), 0));
         }
+        // The other processes stand for a release without reports.
+        let reports = are_dates_wrong && !schedules.is_empty() && me.1 % 11 != 1;
         Self {
+            clock: reports.then(Clock::new),
+            are_dates_wrong,
             election,
             schedules,
             period,
@@ -136,6 +146,7 @@ impl<I: Id> Replica<I> {
                 (id, start + 1),
                 settings,
                 self.period,
+                self.are_dates_wrong,
                 register,
                 running,
                 now,
@@ -178,6 +189,12 @@ impl<I: Id> Replica<I> {
         let secrets = self.election.secrets();
         let is_admitted = mail.secrets.iter().any(|secret| secrets.contains(secret));
         if mail.to.is_none_or(|to| to == self.me.1 && is_admitted) {
+            if let (Some(clock), &register_election::Message::Date(date)) =
+                (&mut self.clock, &mail.message)
+            {
+                let (sender, report) = ((from.clone(), mail.from), Reading { date, at: now });
+                clock.on_delivery(sender, report, &self.election);
+            }
             self.handle(now, Input::Message((from.clone(), mail.from), mail.message));
         }
     }
@@ -185,9 +202,14 @@ impl<I: Id> Replica<I> {
     /// Lets the schedules act, and shows what has changed.
     fn look(&mut self, now: Instant) {
         let age = u64::try_from(now.duration_since(self.started).as_millis());
-        let date = schedules::millis(self.settings.date) + age.unwrap_or(0);
+        let own = schedules::millis(self.settings.date) + age.unwrap_or(0);
+        let date =
+            (self.clock.as_mut()).map_or(Some(own), |it| it.date(now, own, &mut self.election));
         for schedule in &mut self.schedules {
-            schedule.act(now, date, &mut self.election);
+            match date {
+                Some(date) => schedule.act(now, date, &mut self.election),
+                None => (schedule.running, schedule.wakes_at) = (None, None),
+            }
         }
         super::routing::drive(now, &self.me, &mut self.election);
         let (election, state) = (&self.election, &mut self.state);

@@ -1,12 +1,75 @@
 //! The schedules of a simulated replica. They take the same steps as real ones.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::types::id::Id;
 
 use crate::register_election::Election;
+use crate::register_election::readings::{Reading, Readings, TOLERANCE, Verdict};
 use crate::register_election::timetable::{Moment, Notice, Policy, Sequel, Step, Timetable};
 use crate::types::state::TOKENS_PER_SECOND;
+
+/// The date of a process whose schedules check its clock.
+#[derive(Debug)]
+pub(in crate::sim) struct Clock<I> {
+    readings: Readings,
+    previous: Option<Reading>,
+    /// For the invariant: the last report that each replica has delivered, and whether it was a standby then.
+    delivered: BTreeMap<I, (Reading, bool)>,
+    /// The date by which the schedules last went.
+    used: Option<Reading>,
+    /// A date by which they went although the rule forbids it, and the latest date that it allows.
+    pub(in crate::sim) too_early: Option<(u64, u64)>,
+}
+
+impl<I: Id> Clock<I> {
+    pub(super) fn new() -> Self {
+        Self {
+            readings: Readings::default(),
+            previous: None,
+            delivered: BTreeMap::new(),
+            used: None,
+            too_early: None,
+        }
+    }
+
+    pub(super) fn on_delivery(&mut self, from: I, report: Reading, election: &Election<I>) {
+        let is_standby = election
+            .record()
+            .is_some_and(|it| it.members.contains(&from));
+        self.delivered.insert(from, (report, is_standby));
+    }
+
+    /// The date for the schedules. `None`: they wait for the first reports.
+    pub(super) fn date(
+        &mut self,
+        now: Instant,
+        own: u64,
+        election: &mut Election<I>,
+    ) -> Option<u64> {
+        if let Some(readings) = election.compare_clocks(now, own) {
+            self.readings = readings;
+        }
+        if election.lease().is_none() {
+            return Some(own);
+        }
+        let date = match self.readings.judge(now, own, &mut self.previous) {
+            Verdict::Undecided(_) => return None,
+            verdict => verdict.date(),
+        };
+        let is_recent = |it: &Reading| now < it.at + Duration::from_secs(5);
+        let reports = self.delivered.values();
+        let witnesses = reports.clone().filter(|it| it.1 && is_recent(&it.0));
+        let all = reports.map(|it| &it.0).chain(&self.used);
+        let limit = all.map(|it| it.advanced(now) + TOLERANCE).max();
+        if witnesses.count() + self.used.iter().count() >= 2 && Some(date) > limit {
+            self.too_early = limit.map(|limit| (date, limit));
+        }
+        self.used = Some(Reading { date, at: now });
+        Some(date)
+    }
+}
 
 /// A run of the work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
 use streamraft::codec::{CodecError, DEFAULT_MAX_FRAME_LEN, Hello, HelloCodec, MessageCodec};
 use streamraft::groups::{Attachment, LinkHeartbeat, LinkMessage};
+use streamraft::register_election;
 use streamraft::{
     ClusterTag, Id, LogPosition, Membership, MembershipVersion, Message, MessageKind, NodeId,
 };
@@ -123,6 +124,9 @@ pub(crate) fn check(data: &[u8]) {
         cuts,
         limit,
     );
+    // A heartbeat's record is JSON, which can grow when it is written again.
+    let of_replicas = MessageCodec::<register_election::Message<u64>>::new;
+    check_stream(of_replicas, &bytes, cuts, DEFAULT_MAX_FRAME_LEN);
     check_stream(HelloCodec::<NodeId>::new, &bytes, cuts, HELLO_LIMIT);
     check_stream(HelloCodec::<u64>::new, &bytes, cuts, HELLO_LIMIT);
 }
@@ -164,6 +168,14 @@ impl<I: Id> Rewritten for (u64, Message<I>) {
 
     fn is_sendable(&self) -> bool {
         self.1.is_sendable()
+    }
+}
+
+impl Rewritten for register_election::Message<u64> {
+    const OPENS: bool = false;
+
+    fn is_sendable(&self) -> bool {
+        *self != Self::Unknown
     }
 }
 

@@ -89,6 +89,7 @@ impl Readings {
     }
 
     /// The instant from which no verdict is undecided any more.
+    #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) fn decided_by(&self) -> Option<Instant> {
         self.awaited.map(|(_, until)| until)
     }
@@ -128,7 +129,7 @@ mod tests {
         }
     }
 
-    /// Tries each order of six events, in which the leader or a standby gets a wrong clock, that clock is corrected, or all are suspended.
+    /// Tries each order of six events: the leader or a standby gets a wrong clock, that clock is corrected, or all hosts are suspended.
     #[test]
     fn one_wrong_clock_at_a_time_never_gives_an_early_date() {
         let start = Instant::now();

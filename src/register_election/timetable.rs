@@ -27,7 +27,7 @@ pub(crate) struct Moment {
     pub(crate) skips_register: bool,
     /// The work could not start for this long, so no run is claimed or begun.
     pub(crate) delay: u64,
-    /// The next run has been held back this long for the previous leader's program or the first reports of the date, which does not make it late.
+    /// The next run has waited this long for the previous leader's program or for reports of the date, which does not make it late.
     pub(crate) waited: u64,
 }
 

@@ -142,7 +142,8 @@ impl Schedule {
 
     /// Replaces the system clock, for [a test](ManualLeadership::schedule).
     ///
-    /// The replica also [reports](crate::guide::schedules#if-a-clock-is-wrong) this clock to the other replicas, so give all schedules the same one.
+    /// The replica also [reports](crate::guide::schedules#if-a-clock-is-wrong) this clock to the other replicas, so give all its
+    /// schedules the same one.
     pub fn clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
         self.sources.clock.replace(Arc::new(now));
         self

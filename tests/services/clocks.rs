@@ -12,6 +12,7 @@ use crate::check;
 use crate::plan::{Event, Features, Plan, Target, Work, millis};
 use crate::rules::Safety;
 use crate::scenarios::{QUICK, SECOND, plan};
+use crate::timeline::ms;
 use crate::world::World;
 
 const DAY: i64 = 86_400;
@@ -109,8 +110,15 @@ fn history(replicas: usize, events: &[(u32, Event)]) -> String {
         schedule: QUICK,
         ..Features::default()
     };
-    let plan = plan(features, events);
-    check(&Plan { replicas, ..plan }).history()
+    // A takeover is then quicker than a report.
+    let (latency, register_latency) = (ms(20), ms(1));
+    check(&Plan {
+        replicas,
+        latency,
+        register_latency,
+        ..plan(features, events)
+    })
+    .history()
 }
 
 const OVERRULED: &str = "so the schedules go by";
@@ -118,7 +126,7 @@ const OVERRULED: &str = "so the schedules go by";
 #[test]
 fn a_leader_whose_clock_is_ahead_keeps_its_schedule_and_all_replicas_warn() {
     for replicas in [2, 3] {
-        let ahead = Event::WrongClock(Target::Leader, DAY, 30 * SECOND);
+        let ahead = Event::WrongClock(Target::Leader, DAY, 10 * SECOND);
         let history = history(replicas, &[(3, ahead)]);
         let count = |text| history.matches(text).count();
         let lines = [
@@ -139,8 +147,8 @@ fn a_successor_whose_clock_is_ahead_is_overruled_from_its_first_moment() {
     for replicas in [3, 5] {
         let youngest = Target::Any(replicas - 1);
         let mut events = vec![(3, Event::Restart(youngest))];
-        events.push((3, Event::WrongClock(youngest, DAY, 15 * SECOND)));
-        events.push((3, Event::Restart(Target::Leader)));
+        events.push((3, Event::WrongClock(youngest, DAY, 6 * SECOND)));
+        events.push((1, Event::Restart(Target::Leader)));
         let history = history(replicas, &events);
         assert!(history.contains(OVERRULED), "{history}");
         assert!(!history.contains("skipping"), "{history}");
@@ -151,7 +159,7 @@ fn a_successor_whose_clock_is_ahead_is_overruled_from_its_first_moment() {
 fn a_follower_whose_clock_is_wrong_is_named_and_delays_no_run() {
     for error in [DAY, -DAY] {
         let mut events = vec![(3, Event::Restart(Target::Leader))];
-        events.push((3, Event::WrongClock(Target::Any(1), error, 15 * SECOND)));
+        events.push((3, Event::WrongClock(Target::Any(1), error, 6 * SECOND)));
         let history = history(2, &events);
         let count = |text| history.matches(text).count();
         let lines = ["the clock of another replica", OVERRULED, "skipping"];

@@ -61,7 +61,7 @@ fn check(plan: &Plan) -> Ledger {
 }
 
 /// The fewest quick seeds that contain each kind of fault and work. After a change to `Plan::random`, `choose_default_seeds` finds new ones.
-const DEFAULT_SEEDS: [u64; 7] = [7, 9, 198, 2827, 6872, 34688, 39694];
+const DEFAULT_SEEDS: [u64; 8] = [7, 9, 198, 2827, 2940, 6872, 34688, 39694];
 
 /// Panics with the whole history if the seed breaks a rule, other than by a known fault.
 fn check_fixed_seed(seed: u64) -> Tally {

@@ -44,7 +44,7 @@ impl Offset {
 
 /// Replaces the events of one plan in 16. These choices have a generator of their own.
 ///
-/// A wrong clock is overruled only while other replicas report, so at most one of at least three is missing meanwhile.
+/// A successor needs the reports of two other replicas, and a failing job can move while a third one is away. So a wrong clock gets four.
 pub(crate) fn add(mut plan: Plan) -> Plan {
     if plan.seed % 64 < 60 {
         return plan;
@@ -62,7 +62,7 @@ pub(crate) fn add(mut plan: Plan) -> Plan {
         plan.events.push((pause, Event::Suspend(NIGHT)));
     }
     if kind > 0 {
-        plan.replicas = plan.replicas.max(3);
+        plan.replicas = plan.replicas.max(4);
         let error = *[DAY, DAY, 90, 5, -DAY].choose(rng).unwrap();
         let step = Event::WrongClock(target(rng), error, millis(rng, 100, 20_000));
         plan.events.push((pause, step));

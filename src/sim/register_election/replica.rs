@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::schedules::{self, Clock, Schedule};
 use super::staging::Staging;
 use super::{Letter, Mail, Process, Stored, date};
-use crate::register_election::readings::Reading;
+use crate::register_election::readings::{Reading, TOLERANCE};
 use crate::register_election::{self, Action, Input, Record, Settings, VersionedRecord};
 use crate::sim::protocol::Output;
 use crate::sim::register::{Done, Operation, Outcome};
@@ -202,7 +202,11 @@ impl<I: Id> Replica<I> {
     /// Lets the schedules act, and shows what has changed.
     fn look(&mut self, now: Instant) {
         let age = u64::try_from(now.duration_since(self.started).as_millis());
-        let own = schedules::millis(self.settings.date) + age.unwrap_or(0);
+        let mut own = schedules::millis(self.settings.date) + age.unwrap_or(0);
+        if self.clock.is_some() && self.me.1 % 3 == 1 {
+            // This clock keeps jumping ahead.
+            own += age.unwrap_or(0) / 3_000 * (TOLERANCE + 500);
+        }
         let date =
             (self.clock.as_mut()).map_or(Some(own), |it| it.date(now, own, &mut self.election));
         for schedule in &mut self.schedules {

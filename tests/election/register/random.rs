@@ -66,6 +66,12 @@ fn a_leader_restores_a_lost_record_even_if_it_has_no_other_reason_to_write() {
     }
 }
 
+/// In this run, the leader's clock jumps ahead of its standby's.
+#[test]
+fn a_leader_whose_clock_jumps_ahead_goes_by_its_readings() {
+    cluster(156).run(156).unwrap();
+}
+
 /// In this run, a leader writes a new token and crashes before it gets the answer. A follower then reads that record.
 #[test]
 fn a_follower_may_name_a_leader_that_never_learned_of_its_token() {

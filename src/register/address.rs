@@ -103,6 +103,30 @@ fn split_scheme(address: &str) -> (String, &str) {
     (kind.to_owned(), rest)
 }
 
+/// The part of an address that selects the value: a path, or the host and path of a URL. It leaves out credentials and options, which
+/// may have any character. It is empty for libpq's keywords, where a slip names a database that does not exist.
+#[cfg(all(feature = "tcp", feature = "register-election"))]
+pub(crate) fn place(address: &str) -> &str {
+    let address = super::source::tidy(address);
+    let (scheme, rest) = split_scheme(address);
+    if address.starts_with(['/', '.']) || scheme == "file" {
+        return address;
+    }
+    let Some(rest) = rest.strip_prefix("//") else {
+        return if scheme == "kubernetes" { rest } else { "" };
+    };
+    // Postgres takes a password with `/` and `?`. Elsewhere, a later `@` belongs to the path or to a comment.
+    let user = rest.split_once('@').filter(|(user, _)| match &*scheme {
+        "postgres" => !super::mask::ends_in_option(user),
+        _ => !user.contains(['/', '?']),
+    });
+    let rest = user.map_or(rest, |(_, after)| after);
+    let rest = rest.split_once('?').map_or(rest, |(before, _)| before);
+    // The password may have had an `@` of its own.
+    let host = rest.split_once('/').map_or(rest, |(host, _)| host);
+    &rest[host.rfind('@').map_or(0, |at| at + 1)..]
+}
+
 #[cfg(not(all(feature = "postgres", feature = "object-store", feature = "kubernetes")))]
 fn lacks(feature: &str) -> RegisterError {
     RegisterError::new(format!(
@@ -277,6 +301,12 @@ impl Opened {
     pub(crate) fn describe_servers(&self) -> Option<String> {
         self.server()?;
         Some(self.source.mask(&self.servers.join(" or ")))
+    }
+
+    /// Whether this is a file in a directory that does not exist. It has no value, although a read fails.
+    pub(crate) fn lacks_directory(&self) -> bool {
+        let is_missing = |it: &Path| matches!(it.try_exists(), Ok(false));
+        matches!(&self.kind, Kind::File(file) if file.path.parent().is_some_and(is_missing))
     }
 
     /// Whether a connection stays open until [`close_idle_connections`](Self::close_idle_connections).

@@ -81,7 +81,7 @@ impl Source {
 }
 
 /// Without what shells, editors and `docker --env-file` leave around a value.
-fn tidy(address: &str) -> &str {
+pub(super) fn tidy(address: &str) -> &str {
     address.trim_matches(|c: char| c.is_whitespace() || "\"'\u{feff}".contains(c))
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::ReplicaConfig;
 use super::config::parse;
 
+pub use super::config::doubt::trust_name;
 pub use super::schedule::NoRetry;
 #[cfg(feature = "cli")]
 pub use inspector::{Answers, Inspector, ScheduleState, Snapshot, Value};

@@ -3,6 +3,7 @@
 
 mod cut_runs;
 mod doubtful_settings;
+mod env_files;
 mod expiring_state;
 mod first_start;
 mod healthy_state;
@@ -14,6 +15,7 @@ mod registers;
 #[path = "../released/02ef48e.rs"]
 mod released_02ef48e;
 mod run_chances;
+mod secret_references;
 mod service;
 mod slow_saves;
 mod stored;

@@ -253,7 +253,12 @@ fn a_comment_or_a_variable_in_a_name_or_a_path_is_kept_with_one_warning() {
         assert_eq!(warnings, count, "{name}: {:?}", log.lines());
         log.take().concat()
     };
-    for (value, count) in [("a # hunter2", 1), ("a${hunter2}", 1), ("a#1$", 0)] {
+    for (value, count) in [
+        ("a # hunter2", 1),
+        ("a${hunter2}", 1),
+        ("a$hunter2", 1),
+        ("a#1", 0),
+    ] {
         let folder = Folder::new();
         let seen = with(&folder, &[("ORDERS_CLUSTER", value)]).unwrap();
         assert_eq!(seen.cluster, value);

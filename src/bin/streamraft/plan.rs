@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
-use streamraft::{__cli, Replica, ReplicaError, Schedule};
+use streamraft::{__cli, Replica, ReplicaConfig, ReplicaError, Schedule};
 
 use crate::calendar::Calendar;
 use crate::settings::{SCHEDULE, Settings, invalid, redacted};
@@ -131,6 +131,15 @@ impl Plan {
             "the service is named {name:?}: if another job runs this program, set --name"
         );
         Ok(name)
+    }
+
+    /// The settings of a replica of this service. A default name is that of a file, so it is no slip, whatever its characters are.
+    pub(crate) fn config(settings: &Settings, name: &str) -> Result<ReplicaConfig, ReplicaError> {
+        let config = settings.config(name)?;
+        Ok(match settings.name()? {
+            Some(_) => config,
+            None => __cli::trust_name(config),
+        })
     }
 
     pub(crate) fn schedule(

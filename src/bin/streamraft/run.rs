@@ -35,7 +35,7 @@ pub(crate) async fn run(settings: &Settings) -> Result<u8, Failure> {
     let plan = Plan::new(settings)?;
     plan.check_mode(settings)?;
     let (signals, remote) = (Signals::catch(&plan)?, Remote::default());
-    let config = settings.config(&plan.service_name(settings)?)?;
+    let config = Plan::config(settings, &plan.service_name(settings)?)?;
     if let Err((code, problem)) = plan.find_program() {
         say(problem);
         return Ok(code);

@@ -137,6 +137,20 @@ fn an_option_wins_over_its_variable_and_both_are_tidied() {
 }
 
 #[test]
+fn only_a_default_name_may_have_any_character() {
+    let shell = Shell::with_file();
+    shell.run("printf '#!/bin/sh\\nexit 7' > '_job (1).sh'; chmod +x '_job (1).sh'");
+    let run = |name: &str| format!("$S run --new-cluster always {name} -- './_job (1).sh'");
+    for name in ["'_job (1).sh'", "'job-$STAGE'", "job-$UNSET"] {
+        let line = run(&format!("--name {name}"));
+        shell.expect(&line, 2, "--name: the value contains");
+    }
+    shell.expect(&run(""), 7, "");
+    // The service exists now, so it keeps its name.
+    shell.expect(&run("--name '_job (1).sh'"), 7, "");
+}
+
+#[test]
 fn work_that_was_cut_off_is_no_success() {
     let shell = Shell::with_file();
     let run = |options: &str| format!("$S run --name job --grace 100ms {options}");

@@ -1,0 +1,55 @@
+//! Which characters a setting may have if it creates a service or its data.
+//!
+//! Comments, variables, templates and stray quotes have too many spellings to list, but nearly all of them need a character that no
+//! name has. Each function returns the first character that breaks its rule.
+
+/// The rule of [`stray_in_name`], for errors.
+pub(super) const NAME_RULE: &str =
+    "letters and digits, with single separators (- _ . / : @) between them";
+
+/// Persian and Indic scripts put the two invisible joiners inside words.
+const SEPARATORS: &str = "-_./:@\u{200c}\u{200d}";
+
+/// What ordinary directories and URLs have besides, as in `C:\Program Files (x86)`, `O'Brien` and `[::1]`.
+const PATH_SYMBOLS: &str = "\\~,'&()[]!?+";
+
+/// A letter or digit of any script, or a combining mark.
+fn is_letter(c: char) -> bool {
+    c.is_alphanumeric() || (unicode_ident::is_xid_continue(c) && !SEPARATORS.contains(c))
+}
+
+/// A name consists of words with one separator between them, because a shell turns `orders-$STAGE` into `orders-` if the variable is
+/// not set. A word may also have `#` and `+`, as in `team#1`.
+pub(super) fn stray_in_name(name: &str) -> Option<char> {
+    let mut is_in_word = false;
+    for c in name.chars() {
+        is_in_word = match is_in_word {
+            false if c.is_alphanumeric() => true,
+            true if SEPARATORS.contains(c) => false,
+            true if is_letter(c) || "#+".contains(c) => true,
+            _ => return Some(c),
+        };
+    }
+    name.chars().next_back().filter(|_| !is_in_word)
+}
+
+/// The looser rule for paths, addresses and ids, parts of which the operator cannot choose.
+pub(super) fn stray_in_path(path: &str) -> Option<char> {
+    // With a space, `=` belongs to a second assignment on the same line.
+    let has_space = path.contains(' ');
+    let is_allowed = |&(at, c): &(usize, char)| {
+        let rest = &path[at + c.len_utf8()..];
+        match c {
+            ' ' => rest.starts_with(|c| is_letter(c) || "-_&+([".contains(c)),
+            '#' => at > 0,
+            '=' => !has_space,
+            // Percent-encoding, unlike systemd's `%i` and `%NAME%` on Windows.
+            '%' => rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2,
+            // What is left of `orders-$STAGE`, or of a list.
+            '-' | ',' => !rest.is_empty() && !rest.starts_with('/'),
+            _ => is_letter(c) || SEPARATORS.contains(c) || PATH_SYMBOLS.contains(c),
+        }
+    };
+    let stray = path.char_indices().find(|it| !is_allowed(it));
+    stray.map(|(_, c)| c)
+}

@@ -87,6 +87,11 @@ fn is_bare_variable(text: &str) -> bool {
 fn contains_variable(text: &str) -> bool {
     let is_name =
         |it: &str| it.len() >= 5 && it.chars().all(|c| c.is_ascii_uppercase() || c == '_');
+    // Random letters switch to capitals within a word.
+    let switches = |[a, b]: &[u8; 2]| a.is_ascii_lowercase() && b.is_ascii_uppercase();
+    if text.as_bytes().array_windows().any(switches) {
+        return false;
+    }
     BRACKETS[..2].iter().any(|(open, close)| {
         let mut names = text
             .split(open)
@@ -157,8 +162,9 @@ mod tests {
     }
 
     #[test]
-    fn passphrases_are_no_references() {
+    fn passphrases_and_near_misses_are_no_references() {
         for text in [
+            "D38doUO)i7ttlhkljsBd$(GUWQL)jIot",
             "correct-horse-battery-staple-secret",
             "Correct:Horse:Battery:Staple:Vault",
             "$$12$correct$HORSE$battery$STAPLE$34$$",

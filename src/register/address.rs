@@ -305,7 +305,7 @@ impl Opened {
 
     /// Whether this is a file in a directory that does not exist. It has no value, although a read fails.
     pub(crate) fn lacks_directory(&self) -> bool {
-        let is_missing = |it: &Path| matches!(it.try_exists(), Ok(false));
+        let is_missing = |it: &Path| !it.is_dir();
         matches!(&self.kind, Kind::File(file) if file.path.parent().is_some_and(is_missing))
     }
 

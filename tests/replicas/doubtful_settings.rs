@@ -94,7 +94,7 @@ async fn ordinary_names_and_paths_create_a_service() {
         "O'Brien",
         "RUNNER~1",
         "feature%2Fx",
-        "stage=prod",
+        "stage=prod/a",
         "_locks",
         ".c#",
     ];
@@ -102,7 +102,7 @@ async fn ordinary_names_and_paths_create_a_service() {
     let run = async |(name, directory)| {
         let folder = Folder::new();
         let path = folder.join(directory);
-        fs::create_dir(&path).unwrap();
+        fs::create_dir_all(&path).unwrap();
         let (address, data_dir) = (path.join("value"), path.to_str().unwrap());
         let address = format!("file:{}", address.display());
         let list = [("PEERS", "a=127.0.0.1:0"), ("DATA_DIR", data_dir)];

@@ -86,11 +86,13 @@ fn quoted(text: &str) -> Option<(char, &str, &str)> {
     Some((quote, inside, rest))
 }
 
-/// What platforms deliver for a value that ends with the stage: each single change, and a sample of their combinations.
+/// What platforms deliver for a value that ends with the stage: each single change, each end after quotes, and a sample of other combinations.
 fn deliveries(start: &str, random: &mut StdRng) -> BTreeSet<String> {
     let mut lines = Vec::from_iter(STAGES.map(|it| (QUOTES[0], it, "")));
     lines.extend(QUOTES.map(|it| (it, STAGE, "")));
-    lines.extend(ENDS.map(|it| (QUOTES[0], STAGE, it)));
+    for quotes in &QUOTES[..2] {
+        lines.extend(ENDS.map(|it| (*quotes, STAGE, it)));
+    }
     for _ in 0..12 {
         let [stage, end] = [&STAGES[..4], &ENDS].map(|it| *it.choose(random).unwrap());
         lines.push((*QUOTES.choose(random).unwrap(), stage, end));

@@ -10,23 +10,31 @@ pub(super) const NAME_RULE: &str =
 /// Persian and Indic scripts put the two invisible joiners inside words.
 const SEPARATORS: &str = "-_./:@\u{200c}\u{200d}";
 
-/// What ordinary directories and URLs have besides, as in `C:\Program Files (x86)`, `O'Brien` and `[::1]`.
-const PATH_SYMBOLS: &str = "\\~,'&()[]!?+";
+/// What ordinary directories and URLs have besides, as in `Program Files (x86)`, `O'Brien` and `[::1]`.
+const PATH_SYMBOLS: &str = "~'&()[]!?+";
 
 /// A letter or digit of any script, or a combining mark.
 fn is_letter(c: char) -> bool {
     c.is_alphanumeric() || (unicode_ident::is_xid_continue(c) && !SEPARATORS.contains(c))
 }
 
+/// Whether a `#` before this text is no comment. systemd turns `"orders" #live` into `orders#live`.
+fn may_follow_hash(rest: &str) -> bool {
+    rest.chars()
+        .next()
+        .is_none_or(|c| c.is_ascii_digit() || SEPARATORS.contains(c) || c == '\\')
+}
+
 /// A name consists of words with one separator between them, because a shell turns `orders-$STAGE` into `orders-` if the variable is
-/// not set. A word may also have `#` and `+`, as in `team#1`.
+/// not set. A word may also have `#` and `+`, as in `team#1` and `c++`.
 pub(super) fn stray_in_name(name: &str) -> Option<char> {
     let mut is_in_word = false;
-    for c in name.chars() {
+    for (at, c) in name.char_indices() {
         is_in_word = match is_in_word {
             false if c.is_alphanumeric() => true,
             true if SEPARATORS.contains(c) => false,
-            true if is_letter(c) || "#+".contains(c) => true,
+            true if is_letter(c) || c == '+' => true,
+            true if c == '#' && may_follow_hash(&name[at + 1..]) => true,
             _ => return Some(c),
         };
     }
@@ -35,14 +43,15 @@ pub(super) fn stray_in_name(name: &str) -> Option<char> {
 
 /// The looser rule for paths, addresses and ids, parts of which the operator cannot choose.
 pub(super) fn stray_in_path(path: &str) -> Option<char> {
-    // With a space, `=` belongs to a second assignment on the same line.
-    let has_space = path.contains(' ');
     let is_allowed = |&(at, c): &(usize, char)| {
-        let rest = &path[at + c.len_utf8()..];
+        let (before, rest) = (&path[..at], &path[at + c.len_utf8()..]);
         match c {
+            ' ' if before.ends_with('/') => false,
             ' ' => rest.starts_with(|c| is_letter(c) || "-_&+([".contains(c)),
-            '#' => at > 0,
-            '=' => !has_space,
+            '#' => !before.is_empty() && may_follow_hash(rest),
+            // `stage=prod/orders`, unlike a second assignment on the same line.
+            '=' => rest.contains('/') && !path.contains(' '),
+            '\\' => cfg!(windows),
             // Percent-encoding, unlike systemd's `%i` and `%NAME%` on Windows.
             '%' => rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2,
             // What is left of `orders-$STAGE`, or of a list.

@@ -140,7 +140,9 @@ fn an_option_wins_over_its_variable_and_both_are_tidied() {
 fn only_a_default_name_may_have_any_character() {
     let shell = Shell::with_file();
     // The working directory is the register, in which the program would pass for a value.
-    shell.run("mkdir bin; cd bin; printf '#!/bin/sh\\nexit 7' > '_job (1).sh'; chmod +x '_job (1).sh'");
+    shell.run(
+        "mkdir bin; cd bin; printf '#!/bin/sh\\nexit 7' > '_job (1).sh'; chmod +x '_job (1).sh'",
+    );
     let run = |name: &str| format!("$S run --new-cluster always {name} -- 'bin/_job (1).sh'");
     for name in ["'_job (1).sh'", "'job-$STAGE'", "job-$UNSET"] {
         let line = run(&format!("--name {name}"));

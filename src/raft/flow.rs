@@ -14,6 +14,9 @@
 //! A receipt confirms that everything before it has left the network. It does not wait for the disk, so a slow disk does not look like a
 //! slow link.
 //!
+//! The [notes](super::note) that carry commands to another release, and their findings, are bulk data too. They also travel between
+//! followers.
+//!
 //! Nodes before 0.3 know neither parts nor receipts, and ignore marks. A peer that takes part in heartbeats but answers no mark therefore
 //! gets each message whole and at once.
 //!
@@ -56,6 +59,8 @@ pub(super) struct Flow<I> {
     /// `false` if [`poll_output`](Self::poll_output) certainly has nothing. That is the usual case, and needs no reading of the clock.
     may_have_output: bool,
     transferred_at: Option<Instant>,
+    /// When a link that had notes to deliver last made progress.
+    pub(super) notes_moved_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -97,6 +102,7 @@ impl<I: Id> Flow<I> {
             max_part: MAX_PART,
             may_have_output: false,
             transferred_at: None,
+            notes_moved_at: None,
         }
     }
 
@@ -222,6 +228,9 @@ impl<I: Id> Flow<I> {
                 link.heard_at = now;
                 if link.sender.has_backlog() {
                     self.transferred_at = Some(now);
+                    if link.sender.has_notes() {
+                        self.notes_moved_at = Some(now);
+                    }
                 }
                 (link.sender).on_receipt(now, receipt.number, log.lease(), &mut self.counters);
             }
@@ -262,6 +271,11 @@ impl<I: Id> Flow<I> {
     /// Heartbeats and their responses take the place of a timer. They also show that the peer could have answered a mark.
     fn on_election(&mut self, now: Instant, log: &Replication<I>, from: &I, message: &Message<I>) {
         let is_current = message.term == self.term;
+        if matches!(message.kind, MessageKind::Heartbeat { .. } if is_current)
+            && self.links.iter().any(|it| it.peer != *from)
+        {
+            self.tick_followers(now, log, from);
+        }
         let Some(link) = self.find(from) else {
             return;
         };
@@ -275,6 +289,22 @@ impl<I: Id> Flow<I> {
             _ => return,
         }
         self.may_have_output |= link.sender.must_mark();
+    }
+
+    /// Followers exchange no heartbeats, so those of the leader time their links too. Only nodes that send receipts get notes, so a
+    /// follower that answers no mark is unreachable. Its queue is dropped, because it would flood the uplink if it were sent at once.
+    #[cold]
+    fn tick_followers(&mut self, now: Instant, log: &Replication<I>, leader: &I) {
+        self.links.retain_mut(|link| {
+            if link.peer == *leader {
+                return true;
+            }
+            link.heard_at = now;
+            link.assembler.expire(now, || max_silence(log));
+            link.sender.on_heartbeat(now, || log.lease());
+            self.may_have_output |= link.sender.must_mark();
+            !link.sender.is_unanswered()
+        });
     }
 
     fn follow_term(&mut self, log: &Replication<I>) {

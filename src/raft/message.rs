@@ -324,6 +324,8 @@ pub enum Whole {
     },
     /// A [`Forward`]. The data is its proposals, as the records of a batch.
     Proposals { read: Option<u64> },
+    /// An [`AppendEntries`] of term 0, with which nodes check commands. The data is the records of its batch.
+    Note { topic: u64 },
 }
 
 /// Says that a [`Part`] or a mark has arrived. It promises nothing about the receiver's log or disk.

@@ -25,6 +25,10 @@ pub(super) enum Topic {
     Findings = 5,
 }
 
+pub(super) fn is_note<I>(message: &RaftMessage<I>) -> bool {
+    matches!(message, RaftMessage::AppendEntries(it) if it.header.term == 0)
+}
+
 impl Topic {
     /// The entries of a note. `None`: it has no parts.
     pub(super) fn entries(

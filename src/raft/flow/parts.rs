@@ -10,7 +10,9 @@ use crate::raft::entry::Batch;
 use crate::raft::message::{
     AppendEntries, Forward, InstallSnapshot, LogHeader, Part, RaftMessage, Whole,
 };
+use crate::raft::note::is_note;
 use crate::raft::store::SnapshotPart;
+use crate::types::message::LogPosition;
 
 /// How many incomplete messages of one peer are kept. There are several only if parts are lost, repeated or reordered.
 const MAX_INCOMPLETE: usize = 16;
@@ -25,10 +27,15 @@ impl Part {
         let (header, whole, data) = match message {
             RaftMessage::AppendEntries(append) => {
                 let batch = append.entries.as_ref()?;
-                let whole = Whole::Entries {
-                    previous: append.previous,
-                    commit: append.commit,
-                    term: batch.term(),
+                let whole = match is_note(message) {
+                    true => Whole::Note {
+                        topic: batch.term(),
+                    },
+                    false => Whole::Entries {
+                        previous: append.previous,
+                        commit: append.commit,
+                        term: batch.term(),
+                    },
                 };
                 (append.header, whole, batch.records().clone())
             }
@@ -163,6 +170,12 @@ impl Incomplete {
                 let entries = Batch::parse(1, 0, data).ok()?.into_entries();
                 let proposals = entries.map(|it| it.data).collect();
                 RaftMessage::Forward(Forward::new(header, proposals, read))
+            }
+            Whole::Note { topic } => {
+                let batch = Batch::parse(1, topic, data).ok()?;
+                let header = LogHeader { term: 0, ..header };
+                let note = AppendEntries::new(header, LogPosition::default(), 0, Some(batch));
+                RaftMessage::AppendEntries(note)
             }
         })
     }

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::window::{Sample, Window};
 use super::{Counters, bulk_size, mark};
-use crate::raft::message::{LogHeader, Part, RaftMessage};
+use crate::raft::message::{LogHeader, Part, RaftMessage, Whole};
+use crate::raft::note::is_note;
 
 /// A mark is repeated after this share of the lease without a receipt. With the default settings, that is at each heartbeat.
 const REPEAT_SHARE: u32 = 6;
@@ -103,8 +104,27 @@ impl<I> Sender<I> {
     pub(super) fn push(&mut self, message: RaftMessage<I>, max_bytes: u64) {
         if self.queued_bytes < max_bytes {
             self.queued_bytes += bulk_size(&message).unwrap_or(0);
-            self.queue.push_back(message);
+            // Writes wait for a note, so it overtakes the backlog of a member that is catching up.
+            let at = match is_note(&message) {
+                true => {
+                    let begun = usize::from(self.rest.is_some());
+                    begun + (self.queue.iter().skip(begun).take_while(|it| is_note(it))).count()
+                }
+                false => self.queue.len(),
+            };
+            self.queue.insert(at, message);
         }
+    }
+
+    /// Whether a note waits, or has parts on their way.
+    pub(super) fn has_notes(&self) -> bool {
+        let unconfirmed = self.unconfirmed.iter().filter_map(|it| it.part.as_ref());
+        self.queue.iter().take(2).any(is_note)
+            || (unconfirmed.chain(&self.lost)).any(|it| matches!(it.whole, Whole::Note { .. }))
+    }
+
+    pub(super) fn is_unanswered(&self) -> bool {
+        self.support == Support::Absent
     }
 
     pub(super) fn clear_queue(&mut self) {
@@ -148,6 +168,8 @@ impl<I> Sender<I> {
         let mut part = self.lost.pop_front().or_else(|| self.cut(counters))?;
         self.count(part.data.len() as u64);
         part.number = self.await_receipt(now, Some(part.clone()), counters);
+        // A note belongs to no term, but its parts do, like their receipts.
+        part.header.term = header.term;
         Some(RaftMessage::Part(Box::new(part)))
     }
 

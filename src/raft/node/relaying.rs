@@ -129,9 +129,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             relaying.relay.poll_reports(now, &mut self.core, cx);
             relaying.relay.greet_members(now, &self.core);
             if !relaying.is_holding {
-                relaying
-                    .relay
-                    .note_transfers(self.flow.transfers(&self.core));
+                let transfers = self.flow.transfers(&self.core);
+                (relaying.relay).note_transfers(transfers, self.flow.notes_moved_at);
                 relaying.relay.poll_requests(now, &mut self.core, cx);
             }
         }

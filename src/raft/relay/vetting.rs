@@ -3,17 +3,18 @@
 //! While members run other [releases](super::releases), the node that takes a write first sends the command to them, and waits until
 //! one member of each release has decoded it. The leader plays no part, so it makes no difference which release leads.
 //!
-//! A part of a [`Topic::Samples`] is a piece of a proposal, after the offset of that piece and the length of the whole. A part of a
-//! [`Topic::Findings`] is the proposal's [`SampleId`], and the error, if any.
+//! A part of a [`Topic::Samples`] is a proposal. A part of a [`Topic::Findings`] is the proposal's [`SampleId`], and the error, if any.
+//! Both are subject to [flow control](crate::raft::flow), so they delay no heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 
-use super::Outbox;
 use super::entries::Key;
 use super::releases::{Release, Releases};
+use super::writes::batches;
+use super::{MAX_NOTES, Outbox};
 use crate::diagnostics::notices::LineBudget;
 use crate::raft::message::{LogHeader, RaftMessage};
 use crate::raft::note::Topic;
@@ -22,12 +23,12 @@ use crate::raft::session::SessionRequest;
 use crate::types::id::Id;
 use crate::types::message::MessageKind;
 
-/// When a command is sent again, and when its write goes on without a finding.
+/// When a command is sent again, and when its write goes on without a finding. Both wait while a slow link is delivering commands.
 const RETRY: Duration = Duration::from_millis(400);
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A note has about this many bytes, and never twice as many, so it fits the default frame of a codec.
-const NOTE_LEN: usize = 16 << 10;
+/// The longest wait even for such a link. The write itself can take twice as long again, and a caller's default timeout is 10 s.
+const MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// Decodes a command, and drops the result.
 pub(crate) type Decode = fn(&[u8]) -> Result<(), String>;
@@ -44,7 +45,7 @@ fn sample_id(proposal: &[u8]) -> Option<SampleId> {
 #[derive(Debug)]
 struct Trial {
     id: SampleId,
-    /// When the command was first sent, and when it is sent again.
+    /// When the command was first sent, and when last.
     sent: Option<(Instant, Instant)>,
     /// The executables that have decoded it.
     passed: BTreeSet<u64>,
@@ -64,10 +65,12 @@ pub(super) struct Vetting<I> {
     releases: Releases<I>,
     decode: Decode,
     trials: BTreeMap<Key, Trial>,
-    /// For each member, the pieces of its current sample.
-    incoming: BTreeMap<I, Vec<u8>>,
+    /// For each other release, the member that was the first to pass the latest command.
+    fastest: BTreeSet<I>,
+    /// When a link last made progress with notes.
+    pub(super) moved_at: Option<Instant>,
     lines: LineBudget,
-    pub(super) outbox: Outbox<I>,
+    pub(super) greetings: Outbox<I>,
 }
 
 impl<I: Id> Vetting<I> {
@@ -76,19 +79,20 @@ impl<I: Id> Vetting<I> {
             releases: Releases::new(now, release),
             decode,
             trials: BTreeMap::new(),
-            incoming: BTreeMap::new(),
+            fastest: BTreeSet::new(),
+            moved_at: None,
             lines: LineBudget::default(),
-            outbox: Outbox::new(),
+            greetings: Outbox::new(),
         }
     }
 
     #[inline]
     pub(super) fn poll(&mut self, now: Instant, log: &Replication<I>) {
-        self.releases.poll(now, log, &mut self.outbox);
+        self.releases.poll(now, log, &mut self.greetings);
     }
 
     pub(super) fn close(&mut self, log: &Replication<I>) {
-        self.releases.close(log, &mut self.outbox);
+        self.releases.close(log, &mut self.greetings);
     }
 
     /// Whether commands need no [`decide`](Self::decide).
@@ -104,16 +108,17 @@ impl<I: Id> Vetting<I> {
         now: Instant,
         log: &Replication<I>,
         proposals: impl Iterator<Item = (Key, &'a Bytes)>,
+        outbox: &mut Outbox<I>,
     ) -> Decision {
         let commands: BTreeMap<_, _> = proposals
             .filter(|(key, _)| matches!(key, Key::Command { .. }))
             .collect();
         self.trials.retain(|key, _| commands.contains_key(key));
         self.give_up_overdue(now, log);
-        let (mut earlier, mut decision, mut pieces) = (
+        let (mut earlier, mut decision, mut samples) = (
             std::mem::take(&mut self.trials),
             Decision::default(),
-            Vec::new(),
+            BTreeMap::<_, Vec<_>>::new(),
         );
         let others = &self.releases.others;
         for (key, proposal) in commands {
@@ -133,35 +138,53 @@ impl<I: Id> Vetting<I> {
             }
             if !lacks_finding {
                 trial.sent = None;
-            } else if trial.sent.is_none_or(|(_, retry_at)| retry_at <= now) {
-                trial.sent = Some((trial.sent.map_or(now, |(first, _)| first), now + RETRY));
-                pieces.extend(split(proposal));
+            } else if trial
+                .sent
+                .is_none_or(|(_, last)| self.has_waited(now, last, RETRY))
+            {
+                for (member, executable) in others {
+                    if !trial.passed.contains(executable)
+                        && (trial.sent.is_some() || self.is_asked_first(member, *executable))
+                    {
+                        samples.entry(member).or_default().push(proposal.clone());
+                    }
+                }
+                trial.sent = Some((trial.sent.map_or(now, |(first, _)| first), now));
             }
             // A command that has passed may still wait for an earlier one, or for room in the log.
             if !others.is_empty() {
                 self.trials.insert(key, trial);
             }
         }
-        for note in notes(Topic::Samples, log, pieces) {
-            self.outbox
-                .extend(others.keys().map(|id| (id.clone(), note.clone())));
+        for (member, proposals) in samples {
+            send(Topic::Samples, log, member, proposals, outbox);
         }
         decision
     }
 
+    /// If all members got each command, the queue for a slow one would stay full of them, and hold up that member's log.
+    fn is_asked_first(&self, member: &I, executable: u64) -> bool {
+        let mut peers = self.releases.others.iter();
+        let fastest = peers.find(|(id, it)| **it == executable && self.fastest.contains(id));
+        fastest.is_none_or(|(id, _)| id == member)
+    }
+
+    fn has_waited(&self, now: Instant, since: Instant, time: Duration) -> bool {
+        self.moved_at.map_or(since, |it| it.max(since)) + time <= now
+    }
+
     /// A slow or dead member must not stop the writes.
     fn give_up_overdue(&mut self, now: Instant, log: &Replication<I>) {
-        let is_overdue = |it: &&Trial| {
-            it.refusal.is_none() && it.sent.is_some_and(|(first, _)| first + PATIENCE <= now)
-        };
-        for trial in self.trials.values().filter(is_overdue) {
+        let is_late = |(first, _)| self.has_waited(now, first, PATIENCE) || first + MAX_WAIT <= now;
+        let is_overdue = |it: &&Trial| it.refusal.is_none() && it.sent.is_some_and(is_late);
+        for trial in Vec::from_iter(self.trials.values().filter(is_overdue)) {
             while let Some((member, &executable)) =
                 (self.releases.others.iter()).find(|(_, it)| !trial.passed.contains(it))
             {
                 if self.lines.take(now).is_ok() {
                     tracing::warn!(
                         node = ?log.election().node_id(), ?member,
-                        "a member with another release has not checked a command within {PATIENCE:?}, so writes go on without it. If it \
+                        "a member with another release has not checked a command in time, so writes go on without it. If it \
                          cannot decode one of them, it stops until it is updated"
                     );
                 }
@@ -176,8 +199,8 @@ impl<I: Id> Vetting<I> {
         &mut self,
         now: Instant,
         log: &Replication<I>,
-        from: &I,
-        message: &RaftMessage<I>,
+        (from, message): (&I, &RaftMessage<I>),
+        outbox: &mut Outbox<I>,
     ) -> bool {
         match message {
             RaftMessage::AppendEntries(note) if note.header.term == 0 => {
@@ -189,10 +212,9 @@ impl<I: Id> Vetting<I> {
                         term,
                         ..note.header
                     },
-                ) && self.on_note(now, log, from, message)
+                ) && self.on_note(now, log, (from, message), outbox)
             }
             RaftMessage::Election(it) if matches!(it.kind, MessageKind::Disconnected { .. }) => {
-                self.incoming.remove(from);
                 self.releases.on_disconnected(now, from);
                 false
             }
@@ -205,8 +227,8 @@ impl<I: Id> Vetting<I> {
         &mut self,
         now: Instant,
         log: &Replication<I>,
-        from: &I,
-        message: &RaftMessage<I>,
+        (from, message): (&I, &RaftMessage<I>),
+        outbox: &mut Outbox<I>,
     ) -> bool {
         if let Some((note, parts)) = Topic::Greeting.find(message) {
             let part = parts.entries().next().map(|it| it.data).unwrap_or_default();
@@ -214,15 +236,13 @@ impl<I: Id> Vetting<I> {
                 now,
                 log,
                 (from, &part, note.commit == 1),
-                &mut self.outbox,
+                &mut self.greetings,
             );
         } else if let Some((_, parts)) = Topic::Samples.find(message) {
-            let findings = parts
-                .entries()
-                .filter_map(|it| self.examine(log, from, &it.data))
-                .collect();
-            let notes = notes(Topic::Findings, log, findings).into_iter();
-            self.outbox.extend(notes.map(|it| (from.clone(), it)));
+            if outbox.len() < MAX_NOTES {
+                let findings = parts.entries().filter_map(|it| self.examine(&it.data));
+                send(Topic::Findings, log, from, findings.collect(), outbox);
+            }
         } else if let Some((_, parts)) = Topic::Findings.find(message) {
             for part in parts.entries() {
                 self.on_finding(from, &part.data);
@@ -233,30 +253,16 @@ impl<I: Id> Vetting<I> {
         true
     }
 
-    /// Returns the finding for the proposal that this piece completes. After a lost piece there is none, and the sender tries again.
-    fn examine(&mut self, log: &Replication<I>, from: &I, mut piece: &[u8]) -> Option<Vec<u8>> {
-        let (offset, len) = (
-            piece.try_get_u32_le().ok()? as usize,
-            piece.try_get_u32_le().ok()? as usize,
-        );
-        let mut proposal = self
-            .incoming
-            .remove(from)
-            .filter(|_| offset > 0)
-            .unwrap_or_default();
-        if proposal.len() != offset || len > log.limits().get_proposal() {
-            return None;
-        }
-        proposal.extend_from_slice(piece);
-        if proposal.len() < len {
-            self.incoming.insert(from.clone(), proposal);
-            return None;
-        }
+    fn examine(&self, proposal: &[u8]) -> Option<Bytes> {
         let error = (self.decode)(proposal.get(SessionRequest::OVERHEAD..)?).err();
         let error = error
             .map(|it| format!("cannot decode the command: {it}"))
             .unwrap_or_default();
-        Some([&sample_id(&proposal)?[..], error.as_bytes()].concat())
+        Some(
+            [&sample_id(proposal)?[..], error.as_bytes()]
+                .concat()
+                .into(),
+        )
     }
 
     fn on_finding(&mut self, from: &I, finding: &[u8]) -> Option<()> {
@@ -271,7 +277,12 @@ impl<I: Id> Vetting<I> {
             .get_mut(&Key::Command { session, serial })
             .filter(|it| it.id == *id)?;
         if error.is_empty() {
-            trial.passed.insert(*self.releases.others.get(from)?);
+            let others = &self.releases.others;
+            let executable = others.get(from)?;
+            if trial.passed.insert(*executable) && !self.fastest.contains(from) {
+                (self.fastest).retain(|id| others.get(id).is_some_and(|it| it != executable));
+                self.fastest.insert(from.clone());
+            }
         } else {
             trial.refusal = Some(format!(
                 "the member {from:?} runs another release, which {}: send this command only after all members are updated, which \
@@ -294,24 +305,14 @@ impl Trial {
     }
 }
 
-fn split(proposal: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-    proposal.chunks(NOTE_LEN).enumerate().map(|(at, piece)| {
-        let [offset, len] = [at * NOTE_LEN, proposal.len()].map(|it| (it as u32).to_le_bytes());
-        [&offset[..], &len, piece].concat()
-    })
-}
-
-/// Packs the parts into as few notes as [`NOTE_LEN`] allows.
-fn notes<I: Id>(topic: Topic, log: &Replication<I>, parts: Vec<Vec<u8>>) -> Vec<RaftMessage<I>> {
-    let (mut notes, mut parts) = (Vec::new(), parts.into_iter().peekable());
-    while parts.peek().is_some() {
-        let mut len = 0;
-        let next = std::iter::from_fn(|| {
-            parts
-                .next_if(|_| len < NOTE_LEN)
-                .inspect(|it| len += it.len())
-        });
-        notes.push(topic.note(log, 0, next));
-    }
-    notes
+/// Packs the parts into as few notes as the limit for a message allows.
+fn send<I: Id>(
+    topic: Topic,
+    log: &Replication<I>,
+    to: &I,
+    parts: Vec<Bytes>,
+    outbox: &mut Outbox<I>,
+) {
+    let notes = batches(parts, log.limits().get_message()).into_iter();
+    outbox.extend(notes.map(|it| (to.clone(), topic.note(log, 0, it))));
 }

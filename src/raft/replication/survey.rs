@@ -70,7 +70,7 @@ pub(in crate::raft) struct Survey<I> {
     is_thorough: Option<bool>,
     /// At most one message per member.
     outbox: Vec<(I, RaftMessage<I>)>,
-    /// The relay's notes. They leave with the survey's own, because no note may queue behind the log's bulk data.
+    /// The relay's greetings. They leave with the survey's own notes, which are short too, and so bypass the flow control.
     pub(in crate::raft) notes: VecDeque<(I, RaftMessage<I>)>,
 }
 

@@ -88,6 +88,7 @@ fn all_kinds() -> Vec<RaftMessage<u64>> {
             offset: 4_096,
         }),
         part_of(Whole::Proposals { read: Some(9) }),
+        part_of(Whole::Note { topic: 4 }),
         RaftMessage::Receipt(Receipt::new(head, 502)),
     ]
 }
@@ -227,6 +228,7 @@ fn the_raft_wire_format_does_not_change() {
         "part_of_entries",
         "part_of_snapshot",
         "part_of_proposals",
+        "part_of_note",
         "receipt",
     ];
     for (name, message) in names.into_iter().zip(all_kinds()) {

@@ -7,18 +7,21 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::channel::mpsc;
-use futures::future::{self, join3, ready, try_join_all};
+use futures::future::{self, join, ready, try_join_all};
 use futures::{Sink, SinkExt, Stream, StreamExt, TryStreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use serde::{Deserialize, Serialize};
 use streamraft::codec::{Frame, FrameCodec, MessageCodec};
 use streamraft::raft::{LogHeader, LogLimits, MemoryLog, Part, Raft, RaftMessage, Whole};
-use streamraft::replicated::ReplicatedHandle;
+use streamraft::replicated::{ReplicatedHandle, RequestError, StateMachine};
 use streamraft::transport::{Both, Mesh, PeerAddr, Router};
 use streamraft::{Config, Leadership, Term};
+use support::traces::listen;
 use tokio::io::{DuplexStream, duplex};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::codec::{Decoder, Encoder, Framed, LinesCodec, LinesCodecError};
+use tracing::Level;
 
 use super::{Bank, pad, three};
 use crate::ms;
@@ -28,17 +31,37 @@ type Letter = (u64, RaftMessage<u64>);
 /// The largest command, less its session and its encoding.
 const LARGEST: usize = (1 << 20) - 64;
 
+/// An earlier release of the bank, which knows only one command.
+#[derive(Default, Serialize, Deserialize)]
+struct Earlier(Bank);
+
+#[derive(Serialize, Deserialize)]
+enum EarlierCommand {
+    Pad(String),
+}
+
+impl StateMachine for Earlier {
+    type Command = EarlierCommand;
+    type Answer = u64;
+
+    fn apply(&mut self, _: EarlierCommand, _: u32) -> u64 {
+        self.0.total()
+    }
+}
+
 /// Nodes with default settings and a job.
 #[derive(Default)]
 struct Cluster {
     /// The leader comes first.
     nodes: Vec<(u64, Leadership<u64>, ReplicatedHandle<Bank>)>,
+    /// The further nodes, which run the earlier release.
+    earlier: Vec<(Leadership<u64>, ReplicatedHandle<Earlier>)>,
     job_starts: Arc<AtomicU64>,
     longest_lease_ms: Arc<AtomicU64>,
 }
 
 impl Cluster {
-    async fn over<T, R>(limits: LogLimits, transports: Vec<T>) -> Self
+    async fn over<T, R>(limits: LogLimits, transports: Vec<T>, earlier: u64) -> Self
     where
         T: Stream<Item = Result<Letter, R>> + Sink<Letter> + Send + 'static,
         T::Error: std::fmt::Display + Send,
@@ -48,19 +71,26 @@ impl Cluster {
         for (id, transport) in (0..).zip(transports) {
             let config = Config::with_id(id, 0..count).unwrap().seed(id);
             let mut raft = Raft::new(config, limits, MemoryLog::new()).unwrap();
-            let (bank, applying) = raft.replicate::<Bank>();
+            if earlier & 1 << id != 0 {
+                let (bank, applying) = raft.replicate();
+                cluster.earlier.push((raft.leadership(), bank));
+                tokio::spawn(applying);
+            } else {
+                let (bank, applying) = raft.replicate();
+                cluster.nodes.push((id, raft.leadership(), bank));
+                tokio::spawn(applying);
+            }
             let (starts, longest) = (cluster.job_starts.clone(), cluster.longest_lease_ms.clone());
             let job = raft.leadership().each(move |mut term: Term<u64>| {
                 starts.fetch_add(1, Relaxed);
                 async move { term.ending().await }
             });
-            cluster.nodes.push((id, raft.leadership(), bank));
             let node = raft.over(transport).for_each(move |state| {
                 let lease = state.ok().and_then(|it| it.lease_duration());
                 longest.fetch_max(lease.unwrap_or_default().as_millis() as u64, Relaxed);
                 ready(())
             });
-            tokio::spawn(join3(applying, job, node));
+            tokio::spawn(join(job, node));
         }
         let caught_up = try_join_all(cluster.nodes.iter().map(|it| it.2.caught_up()));
         caught_up.await.unwrap();
@@ -85,7 +115,7 @@ impl Cluster {
         let reads = self.nodes.iter().map(|it| it.2.read(Bank::total));
         try_join_all(reads).await.unwrap();
         assert_eq!(self.job_starts.load(Relaxed), 1);
-        assert!(self.nodes[0].1.is_leader());
+        assert!(self.nodes[0].1.is_leader() || self.earlier.iter().any(|it| it.0.is_leader()));
     }
 }
 
@@ -100,6 +130,8 @@ struct Network {
     /// One bit for each node that receives nothing.
     deaf: AtomicU64,
     carried: AtomicU64,
+    /// One bit for each node that runs the earlier release of the bank.
+    earlier: u64,
 }
 
 impl Network {
@@ -127,7 +159,8 @@ impl Network {
             });
             Both::new(received.map(Ok::<_, io::Error>), uplink)
         });
-        (Cluster::over(limits, transports.collect()).await, network)
+        let cluster = Cluster::over(limits, transports.collect(), network.earlier).await;
+        (cluster, network)
     }
 
     async fn transmit(
@@ -197,6 +230,80 @@ async fn a_long_flood_through_all_nodes_costs_no_lease() {
     write_at_20_mbit(3, &[0, 1, 2], 8_000, 1_000).await;
     write_at_20_mbit(5, &[0, 1, 2, 3, 4], 4_000, 1_000).await;
     write_at_20_mbit(7, &[0], 2, LARGEST).await;
+}
+
+/// Large commands go to the earlier release for a check, over links between followers too. Those have no heartbeats.
+async fn check_large_commands(network: Network, nodes: u64, count: usize) -> Cluster {
+    let (log, _guard) = listen(Level::WARN);
+    let (cluster, _) = network.start(nodes, LogLimits::default()).await;
+    for at in 0..cluster.nodes.len().min(2) {
+        cluster.write(&[at], count, LARGEST).await;
+        let unknown = super::Command::Note("x".repeat(LARGEST));
+        let refused = cluster.nodes[at].2.write(unknown).await;
+        assert!(
+            matches!(refused, Err(RequestError::Invalid(_))),
+            "{refused:?}"
+        );
+        // The links are idle for longer than a node waits for a silent peer.
+        sleep(ms(3_000)).await;
+    }
+    cluster.assert_undisturbed().await;
+    assert_eq!(log.count("has not checked"), 0, "{:#?}", log.lines());
+    cluster
+}
+
+async fn check_at_20_mbit(nodes: u64, earlier: u64, count: usize) {
+    let network = Network {
+        earlier,
+        ..Network::new(20)
+    };
+    let cluster = check_large_commands(network, nodes, count).await;
+    assert_eq!(cluster.longest_lease_ms.load(Relaxed), 500, "{earlier:b}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_check_of_large_commands_costs_no_lease_while_releases_differ() {
+    check_at_20_mbit(3, 0b011, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
+async fn it_costs_no_lease_whichever_members_run_the_other_release() {
+    check_at_20_mbit(3, 0b110, 3).await;
+    check_at_20_mbit(3, 0b100, 1).await;
+    check_at_20_mbit(5, 0b1111, 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_command_is_checked_over_a_transport_that_loses_messages() {
+    let network = Network {
+        earlier: 1,
+        loss: 0.05,
+        ..Network::new(1_000)
+    };
+    check_large_commands(network, 3, 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_of_another_release_that_has_missed_a_large_command_checks_later_ones() {
+    let network = Network {
+        earlier: 0b11000,
+        ..Network::new(100)
+    };
+    let (cluster, network) = network.start(5, LogLimits::default()).await;
+    assert!(cluster.nodes[0].1.is_leader());
+    network.deaf.store(0b01000, Relaxed);
+    cluster.write(&[2], 2, LARGEST).await;
+    sleep(ms(3_000)).await;
+    network.deaf.store(0, Relaxed);
+    sleep(ms(3_000)).await;
+    network.deaf.store(0b10000, Relaxed);
+    let unknown = super::Command::Note("x".repeat(LARGEST));
+    let refused = cluster.nodes[2].2.write(unknown).await;
+    assert!(
+        matches!(refused, Err(RequestError::Invalid(_))),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -302,7 +409,7 @@ where
     T::Error: std::fmt::Display + Send,
     R: std::fmt::Display + Send + 'static,
 {
-    let cluster = Cluster::over(LogLimits::default(), transports).await;
+    let cluster = Cluster::over(LogLimits::default(), transports, 0).await;
     cluster.write(&[0, 1], 1, len).await;
     cluster.assert_undisturbed().await;
 }

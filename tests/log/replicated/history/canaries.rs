@@ -1,12 +1,18 @@
 //! A command that a running member cannot decode is refused without effect, and that check stops no other write.
 
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use streamraft::Message;
-use streamraft::raft::RaftMessage;
+use streamraft::codec::MessageCodec;
+use streamraft::raft::{Batch, LogHeader, RaftMessage};
 use streamraft::replicated::{ReplicatedHandle, RequestError, StateMachine};
+use support::sample::assert_sample;
 use support::traces::listen;
 use tokio::time::Instant;
+use tokio_util::codec::Encoder;
 use tracing::Level;
 
 use super::{Lenient, crash, run_with, stop};
@@ -16,13 +22,13 @@ use crate::replicated::{restart, short_log, three};
 
 /// Like `Lenient`, with a second kind of command. No list of variants would reveal that kind.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Canary {
-    pub(super) amounts: Vec<u64>,
+struct Canary {
+    amounts: Vec<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-pub(super) enum Command {
+enum Command {
     Order(u64),
     Cancel { reason: String },
 }
@@ -40,7 +46,7 @@ impl StateMachine for Canary {
     }
 }
 
-pub(super) fn cancel(len: usize) -> Command {
+fn cancel(len: usize) -> Command {
     let reason = "x".repeat(len);
     Command::Cancel { reason }
 }
@@ -133,14 +139,11 @@ async fn a_lost_sample_is_sent_again() {
     let (mut group, [_, id, _], _) = three::<Lenient>(short_log()).await;
     let canary = update(&mut group, id).await;
     group.until(canary.write(Command::Order(1))).await.unwrap();
-    let write = tokio::spawn(async move { canary.write(cancel(100_000)).await });
-    let mut count = 0;
+    let write = tokio::spawn(async move { canary.write(cancel(1_000)).await });
+    let lost_until = Instant::now() + ms(100);
     run_with(&mut group, ms(600), |[from, _], message| {
-        if from == id && message.size() > 10_000 {
-            count += 1;
-            if count <= 4 {
-                *message = RaftMessage::Unknown;
-            }
+        if from == id && message.size() > 1_000 && Instant::now() < lost_until {
+            *message = RaftMessage::Unknown;
         }
     })
     .await;
@@ -159,4 +162,39 @@ async fn members_of_one_release_exchange_nothing_for_a_write() {
     })
     .await;
     assert_eq!(write.await.unwrap(), Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_notes_keep_their_format() {
+    let (mut group, [_, id, _], _) = three::<Lenient>(short_log()).await;
+    let (canary, mut notes) = (update(&mut group, id).await, BTreeMap::new());
+    tokio::spawn(async move { canary.write(Command::Order(7)).await });
+    run_with(&mut group, ms(1_000), |[from, _], message| {
+        let RaftMessage::AppendEntries(note) = message else {
+            return;
+        };
+        let Some(parts) = note.entries.as_ref().filter(|_| note.header.term == 0) else {
+            return;
+        };
+        // The executable, the platform and the session vary, so they are replaced.
+        let (name, varying) = match parts.term() {
+            3 if from == id => ("greeting", 0..12),
+            4 => ("samples", 1..9),
+            5 => ("findings", 0..0),
+            _ => return,
+        };
+        let mut part = parts.entries().next().unwrap().data.to_vec();
+        part[varying].fill(0xee);
+        note.entries = Batch::of_proposals(1, parts.term(), [part]);
+        let mut stored = note.clone();
+        stored.header = LogHeader::new(0, 0);
+        notes.entry(name).or_insert(stored);
+    })
+    .await;
+    assert_eq!(notes.len(), 3);
+    for (name, note) in notes {
+        let (message, mut frame) = (RaftMessage::<u64>::AppendEntries(note), BytesMut::new());
+        MessageCodec::new().encode(message, &mut frame).unwrap();
+        assert_sample(&format!("payloads/note_{name}.hex"), &frame);
+    }
 }

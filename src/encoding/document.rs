@@ -15,6 +15,7 @@
     )
 )]
 
+mod abridge;
 mod candidates;
 mod columns;
 mod defaults;

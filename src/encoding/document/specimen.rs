@@ -5,6 +5,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::abridge::abridge;
 use super::candidates;
 use super::columns::{Column, columns};
 use super::records::{self, splice};
@@ -36,6 +37,21 @@ impl Specimen {
     /// Equal for equal states of one release.
     pub(crate) fn complete(&self) -> Result<u64, String> {
         records::fingerprint(&self.0.body, &self.0.notes.names)
+    }
+
+    /// A small state with the same kinds of records, whose fields therefore have the same defaults. `None`: this one is as small.
+    ///
+    /// # Errors
+    /// Fails if the type rejects or changes that state, as when its records refer to each other.
+    pub(crate) fn abridged<T: Serialize + DeserializeOwned>(&self) -> Result<Option<Self>, String> {
+        let Some(body) = abridge(&self.0) else {
+            return Ok(None);
+        };
+        let short = caught(|| Self::new(&from_bytes::<T>(&body)?))?;
+        if short.complete()? != records::fingerprint(&body, &short.0.notes.names)? {
+            return Err("it comes back changed".to_owned());
+        }
+        Ok(Some(short))
     }
 
     /// The hashes of all fields, or none if there are too many. It decodes the state once for each path that `is_tested`.

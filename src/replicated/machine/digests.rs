@@ -1,6 +1,8 @@
 //! Computes the digests by which the leader compares the replicas, while commands continue.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use super::Task;
@@ -17,22 +19,14 @@ use crate::types::id::Id;
 /// so a series of failovers must not add more of them.
 const MAX_RUNNING: usize = 2;
 
-/// How much a digest finds out about the fields that hold their defaults. Each of them costs a decode of the state.
+/// How much a digest finds out about the fields that hold their defaults.
 pub(super) enum Effort {
-    Quick,
+    /// One pass over the state. The flag stays set for as long as the type accepts an [abridged](Specimen::abridged) state.
+    Quick(Arc<AtomicBool>),
+    /// Also a decode of the state for each field that could hold its default.
     Thorough,
     /// Only what it takes to compare the state with this checkpoint.
     Against(Checkpoint),
-}
-
-impl Effort {
-    pub(super) fn new(is_thorough: bool) -> Self {
-        if is_thorough {
-            Self::Thorough
-        } else {
-            Self::Quick
-        }
-    }
 }
 
 /// Begins the digest of the state after the entry at `index`.
@@ -40,7 +34,7 @@ pub(super) fn capture<T: StateMachine>(index: u64, state: &T, effort: Effort) ->
     Capture::new(state, Specimen::new, Specimen::len, move |specimen| {
         let complete = specimen.complete()?;
         let (fields, has_fingerprint) = match effort {
-            Effort::Quick => (quick_fields::<T>(&specimen)?, false),
+            Effort::Quick(may_abridge) => (quick_fields::<T>(&specimen, &may_abridge)?, false),
             Effort::Thorough => (specimen.fields::<T>(Some(&|_| true)), true),
             Effort::Against(it) if it.complete == complete => (Vec::new(), false),
             Effort::Against(it) if it.fields.is_empty() => (Vec::new(), true),
@@ -69,17 +63,43 @@ pub(super) fn capture<T: StateMachine>(index: u64, state: &T, effort: Effort) ->
 }
 
 /// A field that may hold its default can be removed without a refusal, so a counter must not look like one. The initial state settles
-/// that for the fields that it has. Only a field of records that is short, not empty and the same in all of them costs a decode.
-fn quick_fields<T: StateMachine>(specimen: &Specimen) -> Result<Vec<FieldHash>, String> {
+/// that for the fields that it has. A field of records that is short, not empty and the same in all of them is tested in a few records.
+fn quick_fields<T: StateMachine>(
+    specimen: &Specimen,
+    may_abridge: &AtomicBool,
+) -> Result<Vec<FieldHash>, String> {
     let initial = Specimen::new(&T::default())?.fields::<T>(None);
     let initial: BTreeMap<_, _> = initial.iter().map(|it| (it.path, it.hash)).collect();
-    let mut fields = specimen.fields::<T>(Some(&|path| !initial.contains_key(&path)));
+    let (mut fields, mut open) = (specimen.fields::<T>(None), BTreeMap::new());
     for field in fields.iter_mut().filter(|it| it.is_default.is_none()) {
-        if initial.get(&field.path) != Some(&field.hash) {
-            field.is_default = Some(false);
+        match initial.get(&field.path) {
+            Some(hash) if *hash == field.hash => {}
+            Some(_) => field.is_default = Some(false),
+            None => drop(open.insert(field.path, field)),
+        }
+    }
+    if !open.is_empty() {
+        let short = abridge::<T>(specimen, may_abridge);
+        let is_open = |path| open.contains_key(&path);
+        for tested in (short.as_ref().unwrap_or(specimen)).fields::<T>(Some(&is_open)) {
+            (open.entry(tested.path)).and_modify(|it| it.is_default = tested.is_default);
         }
     }
     Ok(fields)
+}
+
+/// A `Deserialize` that follows references between records may panic if some are missing. That must neither recur nor end the process.
+fn abridge<T: StateMachine>(specimen: &Specimen, may_abridge: &AtomicBool) -> Option<Specimen> {
+    if cfg!(panic = "abort") || !may_abridge.load(Relaxed) {
+        return None;
+    }
+    specimen.abridged::<T>().unwrap_or_else(|_| {
+        may_abridge.store(false, Relaxed);
+        tracing::info!(
+            "the state cannot be decoded with only some of its records, so each digest decodes the whole state to test a field"
+        );
+        None
+    })
 }
 
 /// The index of an entry, and whether its digest is thorough.
@@ -92,6 +112,7 @@ pub(super) struct Digests<I> {
     newest: Request,
     /// The types have changed since release 0.2 stored its checkpoint. After a rollback, it can check only a thorough one.
     pub(super) is_always_thorough: bool,
+    may_abridge: Arc<AtomicBool>,
     lines: LineBudget,
 }
 
@@ -102,7 +123,15 @@ impl<I: Id> Digests<I> {
             running: Vec::new(),
             newest: (0, false),
             is_always_thorough: false,
+            may_abridge: Arc::new(true.into()),
             lines: LineBudget::default(),
+        }
+    }
+
+    pub(super) fn effort(&self, is_thorough: bool) -> Effort {
+        match is_thorough || self.is_always_thorough {
+            true => Effort::Thorough,
+            false => Effort::Quick(Arc::clone(&self.may_abridge)),
         }
     }
 
@@ -114,7 +143,7 @@ impl<I: Id> Digests<I> {
         }
         if self.running.len() < MAX_RUNNING {
             self.newest = (index, is_thorough);
-            let capture = capture(index, state, Effort::new(is_thorough));
+            let capture = capture(index, state, self.effort(is_thorough));
             self.running.push((self.newest, Box::pin(capture.finish())));
         } else if self.lines.take(now()).is_ok() {
             tracing::warn!(

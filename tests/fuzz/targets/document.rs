@@ -83,6 +83,7 @@ fn check<T: Serialize + DeserializeOwned + 'static>(data: &[u8]) {
     let specimen = Specimen::new(&value).unwrap();
     specimen.fingerprint::<T>().unwrap();
     specimen.fields::<T>(Some(&|_| true));
+    let _ = specimen.abridged::<T>();
     match draft.finish::<T>() {
         Ok(document) => {
             let again = decode::<T>(&document).unwrap();

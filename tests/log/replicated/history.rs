@@ -6,6 +6,7 @@ mod commands;
 mod edits;
 mod false_refusals;
 mod new_disks;
+mod passes;
 mod rollouts;
 mod stops;
 mod verdicts;

@@ -2,22 +2,21 @@
 
 use std::cell::Cell;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use streamraft::raft::{LogLimits, Raft};
 use streamraft::replicated::{ReplicatedHandle, StateMachine};
 use support::traces::listen;
 use tracing::Level;
 
+use super::passes::{MANY, order_many};
 use super::{Lenient, crash, order, refuse, stop};
 use crate::ms;
 use crate::node::{Group, Troubled, config};
-use crate::replicated::{restart, short_log, start, three};
+use crate::replicated::{short_log, start, three};
 
 thread_local! {
     /// The attributes under test. Each further type of state would take seconds to compile.
     static SHAPE: Cell<&'static str> = const { Cell::new("") };
-    /// How often a state with many orders was encoded, and decoded.
-    static PASSES: Cell<[usize; 2]> = const { Cell::new([0; 2]) };
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -64,6 +63,18 @@ impl<T: Clone> From<Converted<T>> for Plain<T> {
 }
 
 #[derive(Serialize, Deserialize)]
+#[serde(try_from = "Option<T>", bound(deserialize = "T: Deserialize<'de>"))]
+struct Validated<T>(T);
+
+impl<T> TryFrom<Option<T>> for Validated<T> {
+    type Error = &'static str;
+
+    fn try_from(order: Option<T>) -> Result<Self, Self::Error> {
+        order.map(Self).ok_or("the order is missing")
+    }
+}
+
+#[derive(Serialize, Deserialize)]
 struct Flattened<T> {
     #[serde(flatten)]
     inner: T,
@@ -84,7 +95,7 @@ macro_rules! enums {
 }
 
 enums! {
-    External: ;
+    External: #[serde(rename_all = "snake_case", rename_all_fields = "camelCase")];
     Tagged: #[serde(tag = "type")];
     Adjacent: #[serde(tag = "type", content = "content")];
     Untagged: #[serde(untagged)];
@@ -178,6 +189,8 @@ shapes! {
     transparent: Plain {}
     renaming: #[serde(rename = "Order", rename_all = "camelCase")] Plain {}
     converted: Converted {}
+    validated: Validated {}
+    named: #[serde(tag = "type", rename = "Order")] Plain {}
     external: #[serde(default, deny_unknown_fields)] External::Order {}
     tagged: Tagged::Order {}
     adjacent: Adjacent::Order {}
@@ -243,7 +256,8 @@ async fn update_and_roll_back(shapes: &[&'static str]) {
     let (log, _guard) = listen(Level::WARN);
     for (shape, size) in shapes.iter().flat_map(|it| [(it, 1), (it, 3)]) {
         SHAPE.set(shape);
-        let (mut group, mut count) = (Group::default(), 3);
+        // A digest tests the fields of this many orders in a shortened copy.
+        let (mut group, mut count) = (Group::default(), 40);
         let shops = Vec::from_iter(
             (1..=size).map(|id| deploy::<Old>(&mut group, [id, size], Troubled::default())),
         );
@@ -331,50 +345,12 @@ invoices!(WithoutStage, ShortLine {} next);
 /// Neither a snapshot nor a command has these fields, so only the check of the replay can miss them.
 #[tokio::test(start_paused = true)]
 async fn a_release_that_removes_a_short_field_with_data_is_refused() {
-    let (mut group, [_, id, _], [orders, ..]) = three::<Invoices>(LogLimits::default()).await;
-    order(&mut group, &orders).await;
-    let store = stop(&mut group, id).await;
-    let store = refuse::<WithoutCounter>(&mut group, id, store).await;
-    refuse::<WithoutStage>(&mut group, id, store).await;
-}
-
-/// Has fields that could all hold their defaults, and counts the passes over its orders.
-#[derive(Default, Serialize, Deserialize)]
-struct Measured {
-    #[serde(serialize_with = "encode", deserialize_with = "decode")]
-    amounts: Vec<u64>,
-    settings: defaulting::New,
-}
-
-fn encode<S: Serializer>(amounts: &[u64], to: S) -> Result<S::Ok, S::Error> {
-    PASSES.set([PASSES.get()[0] + amounts.len() / 20, PASSES.get()[1]]);
-    amounts.serialize(to)
-}
-
-fn decode<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<u64>, D::Error> {
-    let amounts = Vec::deserialize(from)?;
-    PASSES.set([PASSES.get()[0], PASSES.get()[1] + amounts.len() / 20]);
-    Ok(amounts)
-}
-
-impl StateMachine for Measured {
-    type Command = u64;
-    type Answer = ();
-
-    fn apply(&mut self, amount: u64, _: u32) {
-        self.amounts.push(amount);
+    for count in [0, MANY] {
+        let (mut group, [_, id, _], [orders, ..]) = three::<Invoices>(LogLimits::default()).await;
+        order(&mut group, &orders).await;
+        order_many(&mut group, &orders, count).await;
+        let store = stop(&mut group, id).await;
+        let store = refuse::<WithoutCounter>(&mut group, id, store).await;
+        refuse::<WithoutStage>(&mut group, id, store).await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_unchanged_release_stops_starts_and_is_compared_with_one_pass_each() {
-    let (mut group, [_, id, _], [orders, ..]) = three::<Measured>(short_log()).await;
-    order(&mut group, &orders).await;
-    let store = stop(&mut group, id).await;
-    assert_eq!(PASSES.take(), [1, 0]);
-    let back = restart::<Measured>(&mut group, id, store);
-    group.until(back.caught_up()).await.unwrap();
-    assert_eq!(PASSES.take(), [1, 0]);
-    group.run(ms(7_000)).await;
-    assert_eq!(PASSES.take(), [3, 0]);
 }

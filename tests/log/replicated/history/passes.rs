@@ -1,0 +1,148 @@
+//! A digest takes one pass over the state, and still knows which fields a rollback may drop.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use futures::future::try_join_all;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use streamraft::raft::LogLimits;
+use streamraft::replicated::{ReplicatedHandle, StateMachine};
+
+use super::{order, refuse, stop};
+use crate::ms;
+use crate::node::Group;
+use crate::replicated::{restart, three};
+
+/// Far more records than a digest decodes to test their fields.
+pub(super) const MANY: u64 = 300;
+
+thread_local! {
+    /// How often all orders were encoded, and decoded.
+    static PASSES: Cell<[usize; 2]> = const { Cell::new([0; 2]) };
+    /// Makes the state reject any other number of orders, except none, and counts how often that happens.
+    static REQUIRED: Cell<Option<usize>> = const { Cell::new(None) };
+    static REJECTED: Cell<usize> = const { Cell::new(0) };
+}
+
+pub(super) async fn order_many<T: StateMachine<Command = u64>>(
+    group: &mut Group,
+    handle: &ReplicatedHandle<T>,
+    count: u64,
+) {
+    let writes = try_join_all((0..count).map(|it| handle.write(100 + it)));
+    group.until(writes).await.unwrap();
+    group.run(ms(100)).await;
+}
+
+fn encode<S: Serializer, T: Serialize>(orders: &[T], to: S) -> Result<S::Ok, S::Error> {
+    let [encoded, decoded] = PASSES.get();
+    PASSES.set([encoded + orders.len() / MANY as usize, decoded]);
+    orders.serialize(to)
+}
+
+fn decode<'a, D: Deserializer<'a>, T: Deserialize<'a>>(from: D) -> Result<Vec<T>, D::Error> {
+    let (orders, [encoded, decoded]) = (Vec::deserialize(from)?, PASSES.get());
+    PASSES.set([encoded, decoded + orders.len() / MANY as usize]);
+    if !orders.is_empty() && REQUIRED.get().is_some_and(|it| it != orders.len()) {
+        REJECTED.set(REJECTED.get() + 1);
+        return Err(D::Error::custom("some orders are missing"));
+    }
+    Ok(orders)
+}
+
+fn sizes() -> Vec<u8> {
+    (1..100).collect()
+}
+
+/// Defines a release. Each of its optional fields has one short value in all records, and only `sizes` holds its default.
+macro_rules! release {
+    ($name:ident: $($sizes:ident)?, $($reason:ident)?) => {
+        mod $name {
+            use super::*;
+
+            #[derive(Default, Serialize, Deserialize)]
+            pub(super) struct Shop {
+                #[serde(serialize_with = "encode", deserialize_with = "decode")]
+                orders: Vec<Order>,
+                by_amount: BTreeMap<u64, Entry>,
+                #[serde(default)]
+                count: u64,
+            }
+
+            #[derive(Serialize, Deserialize)]
+            #[serde(tag = "state")]
+            enum Order {
+                Open { amount: u64, shop: u8, position: (u8, u8) },
+                /// Only the last order is refunded.
+                Refunded { $(#[serde(default)] $reason: u8,)? $(#[serde(default = "sizes")] $sizes: Vec<u8>)? },
+            }
+
+            #[derive(Serialize, Deserialize)]
+            struct Entry { currency: String, #[serde(default)] stage: u8 }
+
+            impl StateMachine for Shop {
+                type Command = u64;
+                type Answer = ();
+
+                fn apply(&mut self, amount: u64, _: u32) {
+                    self.orders.push(match amount == 99 + MANY {
+                        true => Order::Refunded { $($reason: 3,)? $($sizes: sizes())? },
+                        false => Order::Open { amount, shop: 1, position: (2, 3) },
+                    });
+                    self.by_amount.insert(amount, Entry { currency: "EUR".to_owned(), stage: 1 });
+                    self.count += 1;
+                }
+            }
+        }
+    };
+}
+
+release!(new: sizes, reason);
+release!(old: , reason);
+release!(lossy: sizes,);
+
+/// Three nodes whose snapshots have no orders. Returns a follower.
+async fn shop() -> (Group, u64) {
+    let (mut group, [_, id, _], [orders, ..]) = three::<new::Shop>(LogLimits::default()).await;
+    order(&mut group, &orders).await;
+    order_many(&mut group, &orders, MANY).await;
+    (group, id)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unchanged_release_stops_starts_and_is_compared_with_one_pass_each() {
+    let (mut group, id) = shop().await;
+    let store = stop(&mut group, id).await;
+    assert_eq!(PASSES.take(), [1, 0]);
+    let back = restart::<new::Shop>(&mut group, id, store);
+    group.until(back.caught_up()).await.unwrap();
+    assert_eq!(PASSES.take(), [1, 0]);
+    group.run(ms(7_000)).await;
+    assert_eq!(PASSES.take(), [3, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rare_field_may_be_dropped_only_at_its_default_even_if_the_type_needs_all_records() {
+    for required in [None, Some(20 + MANY as usize)] {
+        let (mut group, id) = shop().await;
+        REQUIRED.set(required);
+        let store = stop(&mut group, id).await;
+        let store = refuse::<lossy::Shop>(&mut group, id, store).await;
+        let back = restart::<old::Shop>(&mut group, id, store);
+        group.until(back.caught_up()).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_type_that_needs_all_records_gets_a_shortened_copy_only_once() {
+    let (mut group, [.., id], [orders, ..]) = three::<new::Shop>(LogLimits::default()).await;
+    order_many(&mut group, &orders, MANY).await;
+    REQUIRED.set(Some(MANY as usize));
+    group.run(ms(7_000)).await;
+    assert_eq!(REJECTED.take(), 3);
+    order(&mut group, &orders).await;
+    REQUIRED.set(Some(20 + MANY as usize));
+    stop(&mut group, id).await;
+    assert_eq!(REJECTED.take(), 0);
+}

@@ -86,11 +86,12 @@ part_past() {
 part optimized release 'whole services, compiled as for production' "${library[@]}" tests/services
 part_optimized() { STREAMRAFT_SEED=0 STREAMRAFT_SEEDS=6 tests/run --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
 
-part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/encoding*' 'src/raft*' 'src/replicated*' tests/log
+part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/encoding*' 'src/raft*' 'src/replicated*' tests/log 'tests/services/replicated*'
 part_logs() {
   with_seeds 500 100000 run --test log -- random:: --nocapture
   with_seeds 100 10000 run --test log -- linear::simulated --nocapture
-  with_seeds 40 10000 run --test log -- linear::typed::writes --nocapture
+  with_seeds 40 10000 run --test services -- replicated::writes --nocapture
+  with_seeds 10 1000 run --test services -- replicated::rollouts --ignored --nocapture
   if is quick; then if_full --test log -- linear::simulated --ignored; else run --test log -- linear::simulated --ignored; fi
 }
 

@@ -5,7 +5,7 @@
 mod book;
 #[path = "../log/linear/history.rs"]
 mod history;
-#[path = "../log/linear/order.rs"]
+#[path = "../services/replicated/order.rs"]
 mod order;
 mod processes;
 

@@ -1,5 +1,6 @@
 //! Disks that hang, fail, are full or old, and snapshots.
 
+use super::troubled::Cause;
 use super::*;
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Which writes are bound to a term, and what their callers learn when that term ends. `linear/typed/jobs.rs` adds random faults.
+//! Which writes are bound to a term, and what their callers learn when that term ends. `tests/services/replicated/jobs.rs` adds random faults.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;

@@ -7,7 +7,6 @@ mod edits;
 mod false_refusals;
 mod new_disks;
 mod passes;
-mod rollouts;
 mod stops;
 mod verdicts;
 mod ways_out;

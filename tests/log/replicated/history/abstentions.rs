@@ -14,14 +14,14 @@ use crate::ms;
 use crate::replicated::{short_log, start, three};
 
 thread_local! {
-    pub(super) static FAILS: Cell<bool> = const { Cell::new(false) };
+    static FAILS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Like `Orders`, but it cannot be encoded while [`FAILS`] is set.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Flaky<const MIN: u64> {
+struct Flaky<const MIN: u64> {
     #[serde(serialize_with = "unless_failing")]
-    pub(super) amounts: Vec<u64>,
+    amounts: Vec<u64>,
 }
 
 fn unless_failing<S: Serializer>(amounts: &[u64], to: S) -> Result<S::Ok, S::Error> {

@@ -11,8 +11,8 @@ use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use streamraft::raft::{Batch, RaftMessage};
 use tokio::time::sleep;
 
+use super::ms;
 use super::world::{Event, World};
-use crate::ms;
 
 /// A message, and the node that sends or receives it.
 pub(super) type Letter = (u64, RaftMessage<u64>);

@@ -4,15 +4,16 @@ use std::rc::Rc;
 
 use futures::{FutureExt, StreamExt};
 use stateright::semantics::SequentialSpec;
-use streamraft::replicated::{ReplicatedHandle, RequestError};
+use streamraft::replicated::RequestError;
 use tokio::time::{sleep, timeout};
 
-use super::state::{Registers, Write};
+use super::ms;
+use super::order::Began;
+use super::releases::Handle;
+use super::state::Write;
 use super::world::{Event, Phase, Process, World};
 use crate::linear::book::Key;
 use crate::linear::history::{Op, Register, Ret, Value};
-use crate::linear::order::Began;
-use crate::ms;
 
 /// Makes one request after the other, each on a random node, until the run is over.
 pub(super) async fn call(world: &World) {
@@ -24,7 +25,7 @@ pub(super) async fn call(world: &World) {
     }
 }
 
-/// Makes a random request, and records its outcome. If `is_stable`, only a stopping node may fail it, and only by refusing it.
+/// Makes a random request, and records its outcome. If `is_stable`, only a crashed node may fail it, and a stopping one refuse it.
 pub(super) async fn request(world: &World, process: &Process, is_stable: bool) {
     let (key, op, number) = {
         let (mut book, mut rng) = (world.book.borrow_mut(), world.rng.borrow_mut());
@@ -41,7 +42,7 @@ pub(super) async fn request(world: &World, process: &Process, is_stable: bool) {
     }
     let was_stopping = process.is_stopping();
     let result = timeout(dropped_after, perform(world, &handle, key, op)).await;
-    if is_stable {
+    if is_stable && world.executor.is_alive(process.pids[0]) {
         let is_refused = was_stopping && result == Ok(Err(RequestError::Stopped));
         assert!(
             is_refused || matches!(result, Ok(Ok(_))),
@@ -79,12 +80,7 @@ pub(super) async fn request(world: &World, process: &Process, is_stable: bool) {
     }
 }
 
-async fn perform(
-    world: &World,
-    handle: &ReplicatedHandle<Registers>,
-    key: Key,
-    op: Op,
-) -> Result<Ret, RequestError> {
+async fn perform(world: &World, handle: &Handle, key: Key, op: Op) -> Result<Ret, RequestError> {
     let began = world.order.borrow().begin();
     let write = async |command: Write, value: Value| {
         if value.is_multiple_of(32) {

@@ -5,13 +5,14 @@ use std::rc::Rc;
 
 use futures::StreamExt;
 use streamraft::Term;
-use streamraft::replicated::{ReplicatedHandle, RequestError};
+use streamraft::replicated::RequestError;
 use tokio::time::sleep;
 
-use super::state::{Registers, Write};
+use super::ms;
+use super::releases::Handle;
+use super::state::Write;
 use super::world::{Event, Phase, Process, World};
 use crate::linear::history::Value;
-use crate::ms;
 
 /// For how many milliseconds a job can be stuck.
 pub(super) const MAX_PAUSE: u64 = 800;
@@ -24,7 +25,7 @@ thread_local! {
 /// Runs the job of one process, in one of the forms whose writes are bound.
 pub(super) async fn run(world: Rc<World>, process: Rc<Process>) {
     let (view, handle) = (&process.leadership, &process.handle);
-    let spawn = |handle: ReplicatedHandle<Registers>, term| {
+    let spawn = |handle: Handle, term| {
         let (own, process) = (Rc::clone(&world), Rc::clone(&process));
         let pid = process.pids[0];
         let task = async move { bill(&own, &process, &handle, term).await };
@@ -46,13 +47,8 @@ pub(super) async fn run(world: Rc<World>, process: Rc<Process>) {
 }
 
 /// Works until the term ends, or until the first error, after which the last number is uncertain.
-async fn bill(
-    world: &World,
-    process: &Process,
-    handle: &ReplicatedHandle<Registers>,
-    mut term: Term<u64>,
-) {
-    while term.tick(ms(20)).await {
+async fn bill(world: &World, process: &Process, handle: &Handle, mut term: Term<u64>) {
+    while term.tick(world.job_interval.get()).await {
         let Ok(last) = handle.read(|state| state.invoice).await else {
             return;
         };

@@ -9,7 +9,6 @@ use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use futures::future::try_join;
 use streamraft::raft::{LogLimits, Raft};
-use streamraft::replicated::ReplicatedHandle;
 use streamraft::sim::Rng;
 use streamraft::transport::{Adapter, Both};
 use streamraft::{Command, Config, Leadership, NodeHandle, Replica};
@@ -18,15 +17,16 @@ use support::traces::listen;
 use tokio::time::Instant;
 use tracing::Level;
 
-use super::executor::{Executor, Pid};
+use super::ms;
 use super::network::{self, Inbox, Network};
-use super::state::{APPLIED, Registers};
-use super::{callers, jobs, script};
+use super::order::Order;
+use super::releases::{self, Handle, Release};
+use super::state::APPLIED;
+use super::troubled::{Trouble, Troubled};
+use super::{callers, jobs};
+use crate::executor::{Executor, Pid};
 use crate::linear::book::Book;
 use crate::linear::history::Value;
-use crate::linear::order::Order;
-use crate::ms;
-use crate::node::{Trouble, Troubled};
 
 /// Something that the default seeds must make happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,10 +53,30 @@ pub(super) enum Event {
     Replayed,
     SnapshotInstalled,
     Transfer,
+    BadReleaseExited,
+    BadReleaseNotReady,
+    CanaryLed,
+    CanaryRefused,
+    DigestFailed,
+    NewDisk,
+    Rollback,
 }
 
 impl Event {
-    pub(super) const ALL: &[Self] = &[
+    pub(super) const OF_ROLLOUTS: &[Self] = &[
+        Self::Write,
+        Self::JobWrite,
+        Self::Crash,
+        Self::BadReleaseExited,
+        Self::BadReleaseNotReady,
+        Self::CanaryLed,
+        Self::CanaryRefused,
+        Self::DigestFailed,
+        Self::NewDisk,
+        Self::Rollback,
+    ];
+
+    pub(super) const OF_FAULTS: &[Self] = &[
         Self::Read,
         Self::ReadFailed,
         Self::ReadForwardedAgain,
@@ -102,7 +122,8 @@ pub(super) struct Process {
     pub(super) id: u64,
     /// The tasks of the node and of its state machine, which can be paused separately.
     pub(super) pids: [Pid; 2],
-    pub(super) handle: ReplicatedHandle<Registers>,
+    pub(super) release: Release,
+    pub(super) handle: Handle,
     pub(super) leadership: Leadership<u64>,
     /// `None` if the node is driven by `over` instead of `forward`.
     pub(super) commands: Option<NodeHandle<Command<u64>>>,
@@ -131,6 +152,9 @@ pub(super) struct World {
     pub(super) phase: Cell<Phase>,
     /// Whether the permission to found the cluster is still valid.
     pub(super) may_found: Cell<bool>,
+    /// A bad release has been deployed, and is not yet rolled back.
+    pub(super) expects_errors: Cell<bool>,
+    pub(super) job_interval: Cell<Duration>,
     pub(super) book: RefCell<Book>,
     pub(super) order: RefCell<Order>,
     pub(super) rng: RefCell<Rng>,
@@ -166,6 +190,8 @@ impl World {
             disks,
             phase: Cell::new(Phase::Faults),
             may_found: Cell::new(true),
+            expects_errors: Cell::new(false),
+            job_interval: Cell::new(ms(20)),
             book: RefCell::new(Book::new()),
             order: RefCell::default(),
             rng: RefCell::new(rng),
@@ -177,7 +203,10 @@ impl World {
     }
 
     /// Runs one seed, and panics at a violation.
-    pub(super) fn run(seed: u64) -> Outcome {
+    pub(super) fn run<F: Future<Output = ()> + 'static>(
+        seed: u64,
+        script: fn(Rc<Self>) -> F,
+    ) -> Outcome {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build().unwrap();
         let (log, _listening) = listen(match is_repeated() {
@@ -186,16 +215,21 @@ impl World {
         });
         APPLIED.take();
         jobs::LAST_VALUE.take();
+        releases::FAILURES.take();
+        releases::FAILING.take();
         let world = Rc::new(Self::new(seed));
         runtime.block_on(async {
             Replica::begin_simulation(seed, UNIX_EPOCH + Duration::from_secs(1_800_000_000));
-            world.executor.spawn(None, script::run(Rc::clone(&world)));
+            world.executor.spawn(None, script(Rc::clone(&world)));
             let origin = Instant::now();
             let check_log = |_| {
                 for line in log.take() {
                     println!("{:?} {line}", origin.elapsed());
                     let is_expected = world.has_had(Event::TruncatedList)
-                        && line.contains("peer list is ignored");
+                        && line.contains("peer list is ignored")
+                        || world.expects_errors.get()
+                        || releases::FAILURES.get() > 0
+                            && line.contains("failed to take a snapshot");
                     assert!(!line.contains(" ERROR ") || is_expected, "{line}");
                 }
             };
@@ -216,26 +250,29 @@ impl World {
 
     /// Starts a node from the content of its disk.
     pub(super) fn start(self: &Rc<Self>, id: u64) {
-        self.start_with(id, 1..=self.size);
+        self.start_with(id, 1..=self.size, Release::Old);
     }
 
-    pub(super) fn start_with(self: &Rc<Self>, id: u64, list: impl IntoIterator<Item = u64>) {
+    pub(super) fn start_with(
+        self: &Rc<Self>,
+        id: u64,
+        list: impl IntoIterator<Item = u64>,
+        release: Release,
+    ) {
         let config = Config::with_id(id, list).unwrap();
         let config = config.election_timeout(ms(200)).heartbeat_interval(ms(60));
         let config = config.drain_timeout(ms(self.pick(&[0, 300])));
         let store = Troubled::after_crash(&self.disks[&id]);
         let mut raft = Raft::new(config, self.limits, store).unwrap();
         raft.permit_founding(self.may_found.get());
-        let ((handle, applying), leadership) = (raft.replicate(), raft.leadership());
+        let ((handle, applying), leadership) =
+            (release.replicate(id, &mut raft), raft.leadership());
         let pid = self.next_pid.replace(self.next_pid.get() + 2);
         let ((inbox, received), (outbox, sent)) = (mpsc::unbounded(), mpsc::unbounded());
         let (transport, (stop, stopped)) = (Both::new(received, outbox), oneshot::channel());
         if self.chance(500) {
             // A restarted node applies entries on the word of its store. `Registers` compares them with those of other nodes.
-            let (world, handle) = (
-                Rc::clone(self),
-                ReplicatedHandle::<Registers>::clone(&handle),
-            );
+            let (world, handle) = (Rc::clone(self), handle.clone());
             self.executor.spawn(Some(pid), async move {
                 if handle.read_stale(|it| it.count > 0).await == Ok(true) && !handle.is_caught_up()
                 {
@@ -250,14 +287,15 @@ impl World {
             let (to_peers, from_peers) = Adapter::new(&node, transport).split();
             let (to_node, from_node) = node.split();
             let both = try_join(from_node.forward(to_peers), from_peers.forward(to_node));
-            (self.executor).spawn(Some(pid), async { both.await.map(drop).unwrap() });
+            (self.executor).spawn(Some(pid), async move { release.check_exit(both.await) });
         } else {
             let running = raft.over(transport).run(stopped);
-            (self.executor).spawn(Some(pid), async { running.await.unwrap() });
+            (self.executor).spawn(Some(pid), async move { release.check_exit(running.await) });
         }
         let process = Rc::new(Process {
             id,
             pids: [pid, pid + 1],
+            release,
             handle,
             leadership,
             commands,

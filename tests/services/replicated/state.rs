@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use stateright::semantics::SequentialSpec;
 use streamraft::replicated::StateMachine;
 
+use super::releases::copy_unless_failing;
 use crate::linear::book::Key;
 use crate::linear::history::{Op, Register, Value};
 
@@ -22,6 +23,8 @@ pub(super) struct Registers {
     /// The last number that a job has written, and that job's token.
     pub(super) invoice: u64,
     token: u64,
+    /// Only a bad release changes it.
+    pub(super) surcharge: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,5 +65,9 @@ impl StateMachine for Registers {
         self.values.extend(register.0.map(|value| (key, value)));
         self.count += 1;
         (self.count, previous)
+    }
+
+    fn cheap_copy(&self) -> Option<Self> {
+        copy_unless_failing()
     }
 }

@@ -11,10 +11,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::callers::{call, request};
 use super::jobs::MAX_PAUSE;
+use super::ms;
 use super::network::MAX_DELAY;
+use super::releases::Release;
 use super::state::APPLIED;
 use super::world::{Event, Phase, World};
-use crate::ms;
 
 const CALLERS: usize = 6;
 
@@ -85,7 +86,7 @@ pub(super) async fn run(world: Rc<World>) {
 }
 
 /// Waits until each node has served a read, and knows that all nodes are voters.
-async fn catch_up(world: &World) {
+pub(super) async fn catch_up(world: &World) {
     for process in (1..=world.size).map(|id| world.process(id)) {
         let read = process.handle.read(|_| ()).await;
         read.unwrap_or_else(|error| panic!("node {} does not catch up: {error}", process.id));
@@ -137,7 +138,7 @@ async fn cause(world: &Rc<World>, fault: Fault, id: u64, duration: Duration) {
             if world.chance(300) {
                 lose_disk(world, id);
             }
-            world.start_with(id, [id]);
+            world.start_with(id, [id], Release::Old);
             sleep(duration).await;
             for other in (1..=world.size).filter(|it| *it != id) {
                 let state = world.process(other).leadership.state();
@@ -195,7 +196,7 @@ async fn cause(world: &Rc<World>, fault: Fault, id: u64, duration: Duration) {
     }
 }
 
-fn crash(world: &World, id: u64) {
+pub(super) fn crash(world: &World, id: u64) {
     world.count(Event::Crash);
     for pid in world.process(id).pids {
         world.executor.end(pid);
@@ -246,14 +247,20 @@ async fn restart_one_by_one(world: &Rc<World>) {
 }
 
 /// Checks that all nodes, and their streams of changes, end with the same state.
-async fn compare(world: &World) {
+pub(super) async fn compare(world: &World) {
     sleep(ms(500)).await;
     let count = APPLIED.with_borrow(Vec::len) as u64;
     let mut states = BTreeSet::new();
     for process in (1..=world.size).map(|id| world.process(id)) {
         assert_eq!(process.watched.get(), Some(count), "node {}", process.id);
-        let state = process.handle.read(|state| state.values.clone()).await;
-        states.insert(state.unwrap());
+        let state = process.handle.read(|it| (it.values.clone(), it.surcharge));
+        let (values, surcharge) = state.await.unwrap();
+        assert_eq!(
+            surcharge, 0,
+            "node {} has a bad release's state",
+            process.id
+        );
+        states.insert(values);
     }
     assert_eq!(states.len(), 1, "{states:?}");
 }

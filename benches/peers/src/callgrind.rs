@@ -89,8 +89,10 @@ pub fn count(works: &[(&str, &str, u64)]) -> io::Result<Vec<u64>> {
 
 fn count_one((work, name, nodes): &(&str, &str, u64)) -> io::Result<u64> {
     let mut program = env::current_exe()?;
-    if *work == "driven" {
-        program.set_file_name("drivers");
+    match *work {
+        "driven" => program.set_file_name("drivers"),
+        "write" => program.set_file_name("typed"),
+        _ => {}
     }
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])

@@ -28,8 +28,12 @@ const WORKS: [(&str, &str); 13] = [
 
 const SIZES: [u64; 2] = [3, 5];
 
-/// The workloads that do not depend on the number of nodes.
-const ITEMS: [(&str, &str, u64); 1] = [("item", "gate", 1)];
+/// The workloads that are counted for one number of nodes.
+const ITEMS: [(&str, &str, u64); 3] = [
+    ("item", "gate", 1),
+    ("write", "one-release", 3),
+    ("write", "canary", 3),
+];
 
 /// By how many percent a newly written limit exceeds the count.
 const SLACK: u64 = 5;

@@ -6,7 +6,7 @@ mod commands;
 mod edits;
 mod false_refusals;
 mod new_disks;
-mod rollouts;
+mod passes;
 mod stops;
 mod verdicts;
 mod ways_out;

@@ -59,6 +59,13 @@ impl<I: Id> Election<I> {
         }))
     }
 
+    /// For a leader: the voter to which it would resign now.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn choose_successor(&self, now: std::time::Instant) -> Option<&I> {
+        let index = self.best_successor(self.timestamp(now), Reason::Resignation)?;
+        Some(&self.peers.get(index)?.id)
+    }
+
     /// For a leader: reports the health of each peer.
     #[cold]
     pub(super) fn update_probations(&mut self, now: Timestamp, elected_at: Timestamp) {

@@ -45,6 +45,11 @@ pub fn flag(value: &str) -> Result<bool, String> {
     parse::flag(tidy(value))
 }
 
+/// Reads a file with a secret as all settings do.
+pub fn read_secret(file: &std::path::Path) -> Result<String, String> {
+    super::config::secret::read_file(file)
+}
+
 /// How long a planned handover waits for the job.
 #[must_use]
 pub const fn drain_timeout(config: &ReplicaConfig) -> Duration {

@@ -1,9 +1,14 @@
 //! The answers of a [`ReplicatedHandle`] to a readiness probe.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::{ReplicatedHandle, RequestError, StateMachine};
 use crate::runtime::clock::now;
+use crate::types::state::NodeState;
+
+/// A node is explained like a request that has waited for this long.
+const RECENT: Duration = Duration::from_secs(4);
 
 impl<T: StateMachine> ReplicatedHandle<T> {
     /// Returns `true` if requests to this node can succeed, and the next node may be restarted or replaced. Use it for a readiness
@@ -41,6 +46,43 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     pub fn is_caught_up(&self) -> bool {
         let is_removed = self.shared.activity.borrow().is_removed;
         *self.shared.caught_up.borrow() && !is_removed && !self.shared.writes.is_closed()
+    }
+
+    /// Returns why this node is not [ready](Self::is_ready).
+    pub(super) fn explain_unready(&self, state: &NodeState) -> Option<&'static str> {
+        if self.is_ready() {
+            return None;
+        }
+        let has_caught_up = *self.shared.caught_up.borrow();
+        let is_stopping = self.shared.writes.is_closed();
+        let (activity, now) = (self.shared.activity.borrow(), now());
+        let obstacle = activity.obstacle(now.checked_sub(RECENT).unwrap_or(now), now);
+        let is_shrinking = state.voters().iter().any(|id| !state.target().contains(id));
+        Some(if activity.is_outvoted {
+            "this node's state differs from that of a majority"
+        } else if activity.has_left && activity.is_removed {
+            "this node was removed from its cluster"
+        } else if activity.has_left {
+            "this node refuses requests, because its peer list contains another cluster"
+        } else if is_stopping {
+            "this node is stopping"
+        } else if !state.hard_state().membership().is_founded() {
+            "this node has not joined a cluster yet: its log says what it is waiting for"
+        } else if let Some(obstacle) = obstacle {
+            obstacle
+        } else if state.leader().is_none() {
+            "this node has no leader: it cannot reach a majority of the voters"
+        } else if !has_caught_up {
+            "this node has not caught up since its start"
+        } else if !activity.is_voter {
+            "this node has no vote yet"
+        } else if activity.is_stalled(now) {
+            "this node has fallen behind its leader, or cannot reach it"
+        } else if is_shrinking {
+            "voters are being removed, and the leader logs which nodes it is waiting for"
+        } else {
+            "this node has started with an empty log, and no majority has confirmed its state yet"
+        })
     }
 
     /// Refuses a request on a node whose state is wrong, and on a removed node, where it would wait for its whole timeout.

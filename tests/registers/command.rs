@@ -8,6 +8,7 @@ mod container;
 mod guard;
 mod released;
 mod released_4495dd1;
+mod replicated;
 mod results;
 mod run;
 mod sharing;

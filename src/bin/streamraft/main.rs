@@ -1,7 +1,9 @@
-//! The `streamraft` command: runs a program on one of many machines, and inspects the register that elects that machine.
+//! The `streamraft` command: runs a program on one of many machines, inspects the register that elects that machine, and operates a
+//! replicated state.
 
 mod calendar;
 mod check;
+mod cluster;
 #[cfg(target_os = "linux")]
 mod executable;
 mod health;
@@ -10,6 +12,8 @@ mod job;
 #[cfg(target_os = "linux")]
 mod leader;
 mod log;
+mod members;
+mod operate;
 mod options;
 #[cfg(target_os = "linux")]
 mod plan;
@@ -37,6 +41,9 @@ const FAILED: u8 = 125;
 async fn execute(command: &str, settings: &Settings) -> Result<u8, Failure> {
     settings::check_environment()?;
     match command {
+        "status" if cluster::is_meant(settings) => members::status(settings).await,
+        "backup" => operate::backup(settings).await,
+        "transfer" => operate::transfer(settings).await,
         "status" => status::status(settings).await,
         "check" => check::check(settings).await,
         "init" => check::init(settings).await,

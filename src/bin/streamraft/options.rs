@@ -1,6 +1,7 @@
 //! The options of all commands, and their help. `settings` reads the values.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, Command, value_parser};
 use streamraft::__cli;
@@ -66,11 +67,33 @@ const PEERS: &[Row] = &[
     ("peers-secret-file", "FILE", "A file with that secret"),
 ];
 
+#[rustfmt::skip]
+const STATE: &[Row] = &[
+    ("prefix", "PREFIX", "The prefix of the service's own variables, such as BANK for BANK_PEERS [default: detected]"),
+    ("peers", "LIST", "The service's peer list"),
+    ("peers-secret", "SECRET", "The peers' secret. As an option, it is visible in `ps`"),
+    ("peers-secret-file", "FILE", "A file with that secret"),
+    ("id", "ID", "The node whose certificate in --tls-dir is used, or the id of a node without a peer list"),
+    ("data-dir", "DIRECTORY", "The data directory of a node without a peer list"),
+];
+
+#[rustfmt::skip]
+const CLIENTS: &[Row] = &[
+    ("client-addresses", "LIST", "Instead of the peer list: the address of each node for clients, as HOST:PORT"),
+    ("client-secret", "SECRET", "The clients' secret. As an option, it is visible in `ps`"),
+    ("client-secret-file", "FILE", "A file with that secret"),
+];
+
+#[rustfmt::skip]
+const WAIT_FOR_LEADER: &[Row] = &[
+    ("wait", "DURATION", "How long to wait for a leader, or for a node that has fallen silent [default: 10s]"),
+];
+
 const JSON: &[Row] = &[("json", "", "Print one JSON object")];
 
 #[rustfmt::skip]
 const WAIT: &[Row] = &[
-    ("wait", "DURATION", "How long to wait for the register, and for the replicas [default: 8s and 2s]"),
+    ("wait", "DURATION", "How long to wait for the register, and for the replicas [default: 8s and 2s, or 1500ms for a replicated state]"),
 ];
 
 #[rustfmt::skip]
@@ -82,7 +105,7 @@ const MONITORING: &[Row] = &[
 /// The name of each option that an environment variable can set, too.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     let groups = [
-        SERVICE, PROGRAM, CALENDAR, RUNS, REPLICA, PEERS, JSON, WAIT, MONITORING,
+        SERVICE, PROGRAM, CALENDAR, RUNS, REPLICA, PEERS, JSON, WAIT, MONITORING, STATE, CLIENTS,
     ];
     groups.into_iter().flatten().map(|row| row.0)
 }
@@ -112,6 +135,11 @@ Examples:
   streamraft run --name consumer --keep -- ./consumer --all
   streamraft run --name backup --cron '30 2 * * *' --zone Europe/Berlin -- ./backup.sh
   streamraft status --name backup
+
+For a replicated state, in the environment of its service:
+  streamraft status
+  streamraft backup /backups/bank
+  streamraft transfer
 
 Exit codes:
   0    success
@@ -175,7 +203,45 @@ States and exit codes:
   3  register_error       the register cannot be read
   3  register_silent      the register has not answered in time
   4  (any state)          with --check-job: the job is failing or overdue
-  2  (no state)           a wrong option or setting";
+  2  (no state)           a wrong option or setting
+
+Without a register, it shows the replicated state whose variables are in the environment, such as BANK_PEERS and BANK_PEERS_SECRET.
+That works without a majority, too. A node's RELEASE identifies its executable, and RULES are the newest that it implements.
+  0  leading              the leader answers, and all nodes are ready
+  1  not_ready            a node is not ready
+  1  standby_silent       a node does not answer
+  1  leader_silent        the leader does not answer
+  1  no_leader            nobody leads
+  1  no_majority          nobody leads, and too few voters answer: the output has the value for RECOVER_FROM
+  3  unreachable          no node answers";
+
+const BACKUP: &str = "\
+Examples (in the environment of the service, which has BANK_PEERS and BANK_PEERS_SECRET):
+  streamraft backup /backups/bank
+  streamraft backup --stale /backups/bank-outage
+  streamraft backup --inspect /backups/bank
+
+The backup contains every write that had completed before the command began. It is verified, and then replaces FILE atomically. The
+command refuses to replace a file that is no backup, a backup of another service, or one with writes that the cluster may have lost.
+
+--inspect, --stale and --node have no environment variables.
+
+Exit codes:
+  0  the file is a complete backup
+  1  the backup has failed and the file is unchanged, or the inspected file is damaged
+  2  a wrong option or setting";
+
+const TRANSFER: &str = "\
+Examples (in the environment of the service, which has BANK_PEERS and BANK_PEERS_SECRET):
+  streamraft transfer
+  streamraft transfer bank-2
+
+The leader lets its job drain, and then hands over. The command returns when the successor leads.
+
+Exit codes:
+  0  the successor leads, or did so already
+  1  the transfer was refused or has failed
+  2  a wrong option or setting";
 
 const CHECK: &str = "\
 Examples:
@@ -223,11 +289,46 @@ fn arguments(heading: &'static str, rows: &'static [Row]) -> impl Iterator<Item 
     })
 }
 
-pub(crate) fn command() -> Command {
-    let subcommand = |name, about: &'static str, details: &str| {
-        let command = Command::new(name).about(about);
-        command.after_help(format!("{VARIABLES}\n\n{details}"))
+fn subcommand(name: &'static str, about: &'static str, details: &str) -> Command {
+    let command = Command::new(name).about(about);
+    command.after_help(format!("{VARIABLES}\n\n{details}"))
+}
+
+/// The commands that only a replicated state has.
+fn state_commands() -> [Command; 2] {
+    let switch = |name: &'static str, help: &'static str| {
+        let switch = Arg::new(name).long(name).help(help);
+        switch.action(ArgAction::SetTrue)
     };
+    let file = Arg::new("file").value_name("FILE").required(true);
+    let inspect = "Check the file, and print its service, date, index and size. No node is asked";
+    let stale =
+        "Take a backup without a majority. It can lack acknowledged writes, and replaces no file";
+    let node = Arg::new("node")
+        .long("node")
+        .value_name("ID")
+        .requires("stale");
+    let about = "Fetch a backup of a replicated state, or check a backup";
+    let backup = subcommand("backup", about, BACKUP)
+        .arg(file.value_parser(value_parser!(PathBuf)).help("The backup"))
+        .arg(switch("inspect", inspect).conflicts_with("stale"))
+        .arg(switch("stale", stale))
+        .arg(
+            node.help("With --stale: the node to ask [default: the one that has applied the most]"),
+        );
+    let successor = Arg::new("successor").value_name("ID");
+    let about = "Move the leadership of a replicated state to another node";
+    let transfer = subcommand("transfer", about, TRANSFER)
+        .arg(successor.help("The next leader [default: the best successor]"));
+    [backup, transfer].map(|command| {
+        command
+            .args(arguments("Options", JSON))
+            .args(arguments("Options", WAIT_FOR_LEADER))
+            .args(arguments("Replicated state", STATE))
+    })
+}
+
+pub(crate) fn command() -> Command {
     let with_job = |command: Command, needs_program| {
         let program = Arg::new("program")
             .value_name("PROGRAM")
@@ -244,12 +345,13 @@ pub(crate) fn command() -> Command {
     let about = "Run a program on one machine at a time: to completion, forever, or on a schedule";
     let run = with_job(subcommand("run", about, RUN), true)
         .args(arguments("Static peer list (with --keep only)", PEERS));
-    let about =
-        "Show the leader, its standbys, the schedules and the last result, or why nobody leads";
+    let about = "Show the leader, its standbys, the schedules and the last result, or why nobody leads. For a replicated state, show its nodes";
     let status = subcommand("status", about, STATUS)
         .args(arguments("Options", JSON))
         .args(arguments("Options", WAIT))
-        .args(arguments("Monitoring", MONITORING));
+        .args(arguments("Monitoring", MONITORING))
+        .args(arguments("Replicated state", STATE))
+        .args(arguments("Replicated state", CLIENTS));
     let about = "Test the register's address, credentials and conditional writes, and the settings of `run`";
     let check = with_job(subcommand("check", about, CHECK), false);
     let confirmation = Arg::new("confirm-stopped").long("confirm-stopped");
@@ -265,6 +367,7 @@ pub(crate) fn command() -> Command {
         .version(__cli::VERSION)
         .args(arguments("Service", SERVICE).map(|it| it.global(true)))
         .subcommands([run, status, check, init])
+        .subcommands(state_commands())
         .subcommand_required(true)
         .arg_required_else_help(true)
 }

@@ -9,7 +9,7 @@ use streamraft::{__cli, ReplicaConfig, ReplicaError};
 use crate::calendar::{Calendar, parse_zone};
 use crate::options;
 
-const PREFIX: &str = "STREAMRAFT";
+pub(crate) const PREFIX: &str = "STREAMRAFT";
 
 /// The library's variable for `--name`.
 const CLUSTER: &str = "STREAMRAFT_CLUSTER";
@@ -26,7 +26,7 @@ impl Settings {
         Self { arguments }
     }
 
-    fn option(&self, name: &str) -> Option<String> {
+    pub(crate) fn option(&self, name: &str) -> Option<String> {
         self.arguments.try_get_one(name).ok().flatten().cloned()
     }
 
@@ -43,6 +43,10 @@ impl Settings {
         let value = self.raw(name).filter(|it| !__cli::tidy(it).is_empty());
         let parsed = value.map(|value| parse(__cli::tidy(&value))).transpose();
         parsed.map_err(|problem| invalid(name, problem))
+    }
+
+    pub(crate) fn is_set(&self, name: &str) -> bool {
+        (self.raw(name)).is_some_and(|it| !__cli::tidy(&it).is_empty())
     }
 
     pub(crate) fn is_on(&self, name: &str) -> Result<bool, ReplicaError> {
@@ -77,12 +81,8 @@ impl Settings {
             );
             return Err(invalid("name", problem));
         }
-        let is_set = |name| {
-            self.raw(name)
-                .is_some_and(|it| !__cli::tidy(&it).is_empty())
-        };
         if !["register", "register-file", "peers"]
-            .map(is_set)
+            .map(|name| self.is_set(name))
             .contains(&true)
         {
             let problem = "it is not set: give all machines the same address, such as postgres://user@host/database, \
@@ -137,7 +137,7 @@ fn option(variable: &str) -> Option<String> {
     Some(field.to_lowercase().replace('_', "-"))
 }
 
-fn read(variable: &str) -> Option<String> {
+pub(crate) fn read(variable: &str) -> Option<String> {
     env::var_os(variable).map(|value| value.to_string_lossy().into_owned())
 }
 

@@ -123,6 +123,8 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshAcceptor<I, M> {
         match pending.poll(cx) {
             Poll::Pending => self.pending.push_back(pending),
             Poll::Ready(Ok(peer)) => return Some(peer),
+            #[cfg(feature = "replicated")]
+            Poll::Ready(Err(super::handshake::HandshakeError::Operator)) => {}
             Poll::Ready(Err(error)) => {
                 if error.needs_owner() {
                     let problem = format!("refused a node that dialed this one: {error}");

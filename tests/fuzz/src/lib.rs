@@ -27,3 +27,8 @@ pub fn log(data: &[u8]) {
 pub fn log_wire(data: &[u8]) {
     properties::log::wire::check(data);
 }
+
+/// The requests and responses of clients and operators, with any bytes.
+pub fn client(data: &[u8]) {
+    properties::client::check(data);
+}

@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use support::seeds::for_any;
 
-use crate::properties::{codec, election, log, store};
+use crate::properties::{client, codec, election, log, store};
 
 /// Random bytes. Some inputs have mostly small bytes, which give short lists and low numbers.
 fn bytes(most: usize) -> impl Strategy<Value = Vec<u8>> {
@@ -38,6 +38,11 @@ fn log_messages_decoded_from_any_bytes_round_trip() {
 #[test]
 fn no_order_of_inputs_breaks_a_rule_of_a_node_with_a_log() {
     for_any(256, bytes(1_500), |data| log::check(&data));
+}
+
+#[test]
+fn messages_of_clients_and_operators_survive_any_bytes() {
+    for_any(256, bytes(300), |data| client::check(&data));
 }
 
 /// Runs a check on every saved input, and names the one that fails. Each line of the file is an input in hexadecimal.
@@ -80,4 +85,9 @@ fn the_log_message_fuzz_corpus_passes() {
 #[test]
 fn the_replicated_log_fuzz_corpus_passes() {
     replay("log", log::check);
+}
+
+#[test]
+fn the_client_message_fuzz_corpus_passes() {
+    replay("client", client::check);
 }

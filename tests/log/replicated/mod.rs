@@ -1,6 +1,7 @@
 //! Typed state that any node writes and reads: on virtual time here, and with real sockets and disks in the modules.
 
 mod abandoned;
+mod admin;
 mod any_value;
 mod backups;
 mod bulk;

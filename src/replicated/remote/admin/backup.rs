@@ -1,0 +1,248 @@
+//! [`Admin::backup`]: chooses a node, and streams its backup into a file.
+//!
+//! The response to [`Request::Backup`] holds an [`Announcement`]. The bytes of the file follow it, outside any frame.
+
+use std::cmp::Reverse;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::link::{Link, UNREADABLE, explain};
+use super::status::Cluster;
+use super::{Admin, Answer, RETRY_PAUSE, Report, failures, no_leader, reports};
+use crate::replica::config::parse::tidy;
+use crate::replicated::backup::{BackupWriter, Freshness, stale_warning};
+use crate::replicated::remote::Request;
+use crate::replicated::remote::patience::Patience;
+use crate::replicated::{BackupInfo, RequestError};
+use crate::runtime::blocking;
+use crate::transport::ClientSocket;
+
+/// The bytes go to the thread that writes the file in chunks of this size, and this many chunks can wait for it.
+const CHUNK_LEN: u64 = 256 << 10;
+const MAX_CHUNKS: usize = 8;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Announcement {
+    pub(super) len: u64,
+    /// How many entries of the node's log follow the backup.
+    pub(super) later_entries: u64,
+}
+
+enum Failure {
+    /// Another node may succeed.
+    OfNode(String),
+    Final(io::Error),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::Final(error)
+    }
+}
+
+impl Admin {
+    /// Returns an `Admin` whose backups call `progress` with the number of bytes received and the size of the file. The count starts
+    /// again if a backup moves to another node.
+    #[must_use]
+    pub fn with_progress(&self, progress: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {
+        Self {
+            progress: Some(Arc::new(progress)),
+            ..self.clone()
+        }
+    }
+
+    /// Fetches a backup that includes every write that had completed before this call, verifies it, and replaces `file` by the rules of
+    /// [`ReplicatedHandle::backup`](crate::replicated::ReplicatedHandle::backup).
+    ///
+    /// It prefers a follower, so that the leader keeps serving while the state is encoded, and tries the next node if one fails. It
+    /// needs a few megabytes of memory, whatever the size of the state. A node holds one such backup in memory at a time.
+    ///
+    /// # Errors
+    /// Fails if the cluster has no leader, if the state cannot be stored, or if the file cannot be written or may not be replaced. An
+    /// existing file is then unchanged.
+    pub async fn backup(&self, file: impl AsRef<Path>) -> io::Result<BackupInfo> {
+        self.check_privilege().map_err(io::Error::other)?;
+        let (file, deadline) = (file.as_ref(), Instant::now() + self.timeout());
+        loop {
+            let is_best =
+                |it: &Report| it.unready.is_none() && it.leader.is_some() && !it.is_leader();
+            let answers = self.survey(self.search_time(), is_best).await;
+            let mut answers = answers.map_err(io::Error::other)?;
+            // The search ends early, so a node that has not answered yet can still be the one that works.
+            let has_leader = reports(&answers).any(|(_, it)| it.leader.is_some());
+            let cause = if has_leader {
+                answers.sort_by_key(|(_, answer)| match answer {
+                    Ok(it) if it.unready.is_none() => (0, it.is_leader()),
+                    Err(_) => (1, false),
+                    Ok(it) => (2, !it.is_leader()),
+                });
+                let nodes = of_cluster(&answers);
+                match self.fetch_any(nodes, file, Freshness::Confirmed).await {
+                    Ok(info) => return Ok(info),
+                    Err(Failure::Final(error)) => return Err(error),
+                    Err(Failure::OfNode(cause)) => cause,
+                }
+            } else {
+                no_leader(&answers) + ": a stale backup needs none"
+            };
+            if Instant::now() >= deadline {
+                return Err(io::Error::other(format!("cannot fetch a backup: {cause}")));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Fetches a backup that **can lack acknowledged writes**, from a cluster that has lost its majority. It comes from the node with the id
+    /// `node`, or else from the answering node that has applied the most. Otherwise it is like
+    /// [`ReplicatedHandle::backup_stale`](crate::replicated::ReplicatedHandle::backup_stale).
+    ///
+    /// # Errors
+    /// Fails if that node has no state, if the state cannot be stored, or if the file cannot be written or already has content.
+    pub async fn backup_stale(
+        &self,
+        file: impl AsRef<Path>,
+        node: Option<&str>,
+    ) -> io::Result<BackupInfo> {
+        self.check_privilege().map_err(io::Error::other)?;
+        let link = match node.map(tidy) {
+            Some(node) => {
+                let is_named = |it: &&Link| it.id().is_some_and(|id| id.as_str() == node);
+                let unlisted = || format!("{node:?} is not in the peer list: choose a listed node");
+                (self.links.iter().find(is_named)).ok_or_else(|| io::Error::other(unlisted()))?
+            }
+            None => self.most_recent().await.map_err(io::Error::other)?,
+        };
+        let fetched = self.fetch(link, file.as_ref(), Freshness::Stale).await;
+        fetched.map_err(|failure| match failure {
+            Failure::OfNode(cause) => {
+                io::Error::other(format!("cannot fetch a backup: {link}: {cause}"))
+            }
+            Failure::Final(error) => error,
+        })
+    }
+
+    async fn most_recent(&self) -> Result<&Link, String> {
+        let answers = self.survey(self.search_time(), |_| false).await?;
+        let cluster = Cluster::of(&answers);
+        let rank = |it: &Report| (!cluster.is_foreign(it), it.applied, it.unready.is_none());
+        let best = reports(&answers).min_by_key(|(_, it)| Reverse(rank(it)));
+        if answers.iter().any(|(_, it)| it.is_err()) {
+            tracing::warn!(
+                "a silent node may have a newer state: {}",
+                failures(&answers)
+            );
+        }
+        let id = best.and_then(|(link, _)| link.id());
+        let link = self.links.iter().find(|it| it.id() == id);
+        link.ok_or_else(|| failures(&answers))
+    }
+
+    async fn fetch_any(
+        &self,
+        nodes: Vec<&Link>,
+        file: &Path,
+        freshness: Freshness,
+    ) -> Result<BackupInfo, Failure> {
+        let mut causes = Vec::new();
+        for link in nodes {
+            match self.fetch(link, file, freshness).await {
+                Err(Failure::OfNode(cause)) => {
+                    tracing::warn!("the backup from {link} has failed: {cause:?}");
+                    causes.push(format!("{link}: {cause}"));
+                }
+                result => return result,
+            }
+        }
+        Err(Failure::OfNode(causes.join("; ")))
+    }
+
+    async fn fetch(
+        &self,
+        link: &Link,
+        file: &Path,
+        freshness: Freshness,
+    ) -> Result<BackupInfo, Failure> {
+        // The file is read first. Otherwise a concurrent backup of this cluster would look like a loss of data.
+        let path = file.to_owned();
+        let writer = blocking::run("state-backup", move || BackupWriter::new(&path, freshness))?;
+        let mut writer = writer.await.map_err(io::Error::other)??;
+        let is_stale = freshness == Freshness::Stale;
+        let request = Request::Backup { is_stale };
+        let asked = link.ask(&self.service, &request, self.max_silence()).await;
+        let (content, mut socket) = asked.map_err(|error| match error {
+            RequestError::Invalid(cause) => Failure::Final(io::Error::other(cause)),
+            error => Failure::OfNode(error.cause().to_owned()),
+        })?;
+        let announced = postcard::from_bytes::<Announcement>(&content);
+        let announced = announced.map_err(|_| Failure::OfNode(UNREADABLE.to_owned()))?;
+
+        let (chunks, mut arrived) = mpsc::channel::<Vec<u8>>(MAX_CHUNKS);
+        let mut missing = announced.len;
+        let written = blocking::run("state-backup", move || {
+            while missing > 0 {
+                let chunk = arrived.blocking_recv();
+                let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
+                writer.write(&chunk)?;
+                missing = missing.saturating_sub(chunk.len() as u64);
+            }
+            writer.finish()
+        })?;
+        let received = self.receive(&mut socket, announced.len, chunks).await;
+        drop(socket);
+        // The temporary file is gone when the writer has ended.
+        let written = written.await.map_err(io::Error::other)?;
+        received.map_err(|error| Failure::OfNode(explain(&error)))?;
+        let info = written.map_err(|error| match error.kind() {
+            io::ErrorKind::Interrupted => Failure::OfNode(error.to_string()),
+            _ => Failure::Final(error),
+        })?;
+        if is_stale {
+            let warning = stale_warning(info.index, announced.later_entries);
+            tracing::warn!(node = %link, ?file, "{warning}");
+        }
+        Ok(info)
+    }
+
+    /// Passes `len` bytes to the writer, or fewer if that fails.
+    async fn receive(
+        &self,
+        socket: &mut ClientSocket,
+        len: u64,
+        chunks: mpsc::Sender<Vec<u8>>,
+    ) -> io::Result<()> {
+        let mut received = 0;
+        while received < len
+            && let Ok(place) = chunks.reserve().await
+        {
+            // The wait for the disk does not count as the node's silence.
+            let mut patience = Patience::new(self.max_silence(), None);
+            let size = CHUNK_LEN.min(len - received);
+            let (mut chunk, mut rest) = (Vec::with_capacity(size as usize), socket.take(size));
+            while rest.limit() > 0 {
+                if patience.wait(rest.read_buf(&mut chunk)).await?? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+            }
+            place.send(chunk);
+            received += size;
+            if let Some(progress) = &self.progress {
+                progress(received, len);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The nodes that are not known to belong to another cluster.
+fn of_cluster<'a>(answers: &'a [Answer<'a>]) -> Vec<&'a Link> {
+    let cluster = Cluster::of(answers);
+    let ours =
+        (answers.iter()).filter(|(_, it)| !it.as_ref().is_ok_and(|it| cluster.is_foreign(it)));
+    ours.map(|(link, _)| *link).collect()
+}

@@ -1,0 +1,191 @@
+//! Answers the operators that a node's mesh has admitted.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{Either, select};
+use futures_util::{StreamExt, stream};
+use serde::Serialize;
+use tokio::io::AsyncReadExt;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::time::{Instant, timeout};
+
+use super::backup::Announcement;
+use super::link::Link;
+use crate::leadership::Leadership;
+use crate::replicated::backend::Task;
+use crate::replicated::backup::{Backup, Freshness};
+use crate::replicated::control::ControlHandle;
+use crate::replicated::remote::patience::Patience;
+use crate::replicated::remote::{
+    KEEPALIVE_INTERVAL, Request, Response, SEND_TIMEOUT, decode_request, frame, receive, send,
+    send_frame,
+};
+use crate::replicated::{ReplicatedHandle, RequestError, StateMachine};
+use crate::runtime::blocking;
+use crate::transport::ClientSocket;
+use crate::types::id::NodeId;
+
+/// How many operators are served at once, and how many more can wait.
+const MAX_OPERATORS: usize = 32;
+
+/// How long a node may take to describe itself. It is shorter than the wait of a status, so that the cause arrives in time.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Serves the operators of one node. Its thread starts with the first operator, because most nodes rarely see one.
+pub(in crate::replicated) struct OperatorServer {
+    admitted: mpsc::Sender<ClientSocket>,
+    serving: Option<Task>,
+}
+
+impl OperatorServer {
+    pub(in crate::replicated) fn new<T: StateMachine>(
+        handle: ReplicatedHandle<T>,
+        control: ControlHandle,
+        (id, leadership): (NodeId, Leadership),
+    ) -> Self {
+        let (admitted, mut sockets) = mpsc::channel(MAX_OPERATORS);
+        let node = Arc::new(Node {
+            handle,
+            control,
+            id,
+            leadership,
+            backups: Semaphore::new(1),
+        });
+        let serving = async move {
+            let ended = node.handle.ended();
+            let sockets = stream::poll_fn(|cx| sockets.poll_recv(cx));
+            let serving = sockets.for_each_concurrent(MAX_OPERATORS, |socket| {
+                let node = Arc::clone(&node);
+                async move {
+                    if let Err(error) = node.serve(socket).await {
+                        tracing::debug!(%error, "an operator's connection has ended");
+                    }
+                }
+            });
+            select(pin!(ended), pin!(serving)).await;
+        };
+        Self {
+            admitted,
+            serving: Some(Box::pin(serving)),
+        }
+    }
+
+    /// Where the mesh sends the connections.
+    pub(in crate::replicated) fn entrance(&self) -> mpsc::Sender<ClientSocket> {
+        self.admitted.clone()
+    }
+
+    /// Call it after each poll of the mesh.
+    pub(in crate::replicated) fn start_if_needed(&mut self) {
+        if let Some(serving) = (self.serving).take_if(|_| self.admitted.capacity() < MAX_OPERATORS)
+            && let Err(error) = blocking::isolate("state-operators", serving)
+        {
+            tracing::error!(
+                "this node serves no operators until it restarts, because it cannot start a thread: {error}"
+            );
+        }
+    }
+}
+
+struct Node<T> {
+    handle: ReplicatedHandle<T>,
+    control: ControlHandle,
+    id: NodeId,
+    leadership: Leadership,
+    /// Each backup is an encoded copy of the state, so they take turns.
+    backups: Semaphore,
+}
+
+/// The content of a response, and the backup that follows it.
+type Reply<'a> = (Bytes, Option<(Backup, SemaphorePermit<'a>)>);
+
+impl<T: StateMachine> Node<T> {
+    async fn serve(&self, mut socket: ClientSocket) -> io::Result<()> {
+        let mut patience = Patience::new(SEND_TIMEOUT, Some(Instant::now() + SEND_TIMEOUT));
+        let len = patience.wait(socket.read_u32()).await??;
+        let request = decode_request(&receive(&mut socket, len, 0, &mut patience).await?);
+        // The hello has told the operator the name of the service.
+        let mut reply = pin!(self.respond(request.map(|(request, _)| request)));
+        let reply = loop {
+            let closed = timeout(KEEPALIVE_INTERVAL, socket.read_u8());
+            match select(&mut reply, pin!(closed)).await {
+                Either::Left((reply, _)) => break reply,
+                Either::Right((Ok(_), _)) => return Err(io::Error::other("it has given up")),
+                Either::Right((Err(_), _)) => {}
+            }
+            timeout(SEND_TIMEOUT, send_frame(&mut socket, &0_u32.to_be_bytes())).await??;
+        };
+        let (result, backup) = match reply {
+            Ok((content, backup)) => (Ok(Some(content)), backup),
+            Err(error) => (Err(error), None),
+        };
+        let response = frame(&Response {
+            node: self.id.clone(),
+            leader: self.leadership.state().leader().cloned(),
+            result,
+        })?;
+        let mut patience = Patience::new(SEND_TIMEOUT, None);
+        send(&mut socket, &response, &mut patience).await?;
+        if let Some((backup, _turn)) = backup {
+            for piece in &backup.pieces {
+                let sent = send(&mut socket, piece, &mut patience).await;
+                sent.inspect_err(|error| {
+                    tracing::warn!("an operator has not received all of its backup: {error}");
+                })?;
+            }
+            tracing::info!(bytes = backup.len(), "sent a backup to an operator");
+        }
+        Ok(())
+    }
+
+    async fn respond(&self, request: Option<Request>) -> Result<Reply<'_>, RequestError> {
+        let content = match request {
+            Some(Request::Status) => encode(&self.control.report().await?),
+            Some(Request::Transfer { to }) => encode(&self.control.transfer(to).await?),
+            Some(Request::Backup { is_stale }) => return self.back_up(is_stale).await,
+            _ => Err(RequestError::Invalid(
+                "the node does not know this request of an operator: upgrade the node".to_owned(),
+            )),
+        };
+        Ok((content?, None))
+    }
+
+    async fn back_up(&self, is_stale: bool) -> Result<Reply<'_>, RequestError> {
+        let turn = self.backups.acquire().await;
+        let turn = turn.map_err(|_| RequestError::Stopped)?;
+        let freshness = match is_stale {
+            true => Freshness::Stale,
+            false => Freshness::Confirmed,
+        };
+        let backup = self.handle.encode_backup(freshness).await?;
+        let announcement = Announcement {
+            len: backup.len(),
+            later_entries: backup.later_entries,
+        };
+        Ok((encode(&announcement)?, Some((backup, turn))))
+    }
+}
+
+/// The content of the response to a client's [`Request::Status`].
+pub(in crate::replicated) async fn own_report<T>(
+    handle: &ReplicatedHandle<T>,
+) -> Result<Bytes, RequestError> {
+    let mut links = handle.admin.iter().flat_map(|it| it.links.iter());
+    let control = links.find_map(|link| match link {
+        Link::Local(.., control) => Some(control),
+        _ => None,
+    });
+    let control = control.ok_or_else(|| RequestError::Invalid(super::NOT_REPLICATED.to_owned()))?;
+    let unpolled = "the node is not being polled: look for a call that blocks its task";
+    let report = timeout(REPORT_TIMEOUT, control.report()).await;
+    encode(&report.map_err(|_| RequestError::Unavailable(unpolled.to_owned()))??)
+}
+
+fn encode(content: &impl Serialize) -> Result<Bytes, RequestError> {
+    let encoded = postcard::serialize_with_flavor(content, Vec::new());
+    (encoded.map(Bytes::from)).map_err(|error| RequestError::Invalid(error.to_string()))
+}

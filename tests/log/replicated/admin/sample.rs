@@ -1,0 +1,59 @@
+//! An `Admin` sends the stored requests, and understands the stored responses. The other tests show that it understands today's nodes.
+
+use streamraft::ReplicaConfig;
+use streamraft::replicated::Role;
+use support::folder::Folder;
+use support::sample::{conversation, sample};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+
+#[tokio::test]
+async fn an_admin_speaks_as_in_the_stored_conversation() {
+    let (listener, folder) = (
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        Folder::new(),
+    );
+    let peers = [format!("a={}", listener.local_addr().unwrap())];
+    let admin = super::admin(ReplicaConfig::new("bank", peers, "").id("a"));
+    let (frames, backup) = (conversation("operator"), sample("store/named_backup.hex"));
+    let (opening, exchanges) = frames.split_at(3);
+    let [status, transfer, stale] = exchanges.as_chunks::<2>().0 else {
+        panic!("the sample has three exchanges");
+    };
+    let node = async {
+        for exchange in [status, status, transfer, status, stale] {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            for (sender, stored) in opening.iter().chain(exchange) {
+                if *sender == 2 {
+                    socket.write_all(stored).await.unwrap();
+                } else {
+                    let mut received = vec![0; stored.len()];
+                    socket.read_exact(&mut received).await.unwrap();
+                    assert_eq!(received, *stored);
+                }
+            }
+            if exchange == stale {
+                socket.write_all(&backup).await.unwrap();
+            }
+        }
+    };
+    let operator = async {
+        let status = admin.status().await.unwrap();
+        assert_eq!((status.leader.unwrap().as_str(), status.rules), ("a", 2));
+        let roles = Vec::from_iter(status.members.iter().map(|it| it.role));
+        assert_eq!(roles, [Role::Leader, Role::Voter, Role::Learner]);
+        let a = &status.members[0];
+        assert_eq!(
+            (a.applied, a.lag, a.max_rules),
+            (Some(15), Some(2), Some(3))
+        );
+        let texts = [&a.release, &a.version, &a.position, &a.reason];
+        let expected = ["9f2c41d0", "0.3.0", "7.17-3fa2c1d0", "why"];
+        assert_eq!(texts.map(|it| it.as_deref().unwrap()), expected);
+        assert_eq!(admin.transfer(Some("a")).await.unwrap().as_str(), "a");
+        let file = folder.join("backup");
+        admin.backup_stale(&file, Some("a")).await.unwrap();
+        assert_eq!(std::fs::read(file).unwrap(), backup);
+    };
+    tokio::join!(node, operator);
+}

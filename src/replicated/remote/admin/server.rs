@@ -137,7 +137,7 @@ impl<T: StateMachine> Node<T> {
                     tracing::warn!("an operator has not received all of its backup: {error}");
                 })?;
             }
-            tracing::info!(bytes = backup.len(), "sent a backup to an operator");
+            tracing::info!("sent a backup to an operator");
         }
         Ok(())
     }
@@ -163,7 +163,7 @@ impl<T: StateMachine> Node<T> {
         };
         let backup = self.handle.encode_backup(freshness).await?;
         let announcement = Announcement {
-            len: backup.len(),
+            len: backup.pieces.iter().map(|it| it.len() as u64).sum(),
             later_entries: backup.later_entries,
         };
         Ok((encode(&announcement)?, Some((backup, turn))))

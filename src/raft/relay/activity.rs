@@ -25,6 +25,16 @@ pub(super) struct Lag {
     pub(super) index: Option<u64>,
 }
 
+/// What tells a node's log from that of another cluster. A field is 0 if there is no such cluster or entry.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Roots {
+    pub(crate) cluster_id: u32,
+    /// The term of the first entry that the log still has.
+    pub(crate) first_term: u64,
+    /// The term of the entry before that one.
+    pub(crate) purged_term: u64,
+}
+
 /// The state of a node at its last poll.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
@@ -54,6 +64,7 @@ pub(crate) struct Activity {
     pub(crate) is_voter: bool,
     /// The node is listed as a voter, but with another disk, so the leader ignores its requests.
     has_new_disk: bool,
+    pub(crate) roots: Roots,
     /// The last index of the log, and the last one that the state machine has reported as applied.
     last: u64,
     pub(super) applied: u64,
@@ -89,6 +100,11 @@ impl Activity {
         // Each failover makes the membership unsafe for a moment, but a vote that was once safe stays so.
         self.is_voter = has_vote && (self.is_voter || log.is_membership_safe());
         self.last = log.last().index;
+        self.roots = Roots {
+            cluster_id: membership.cluster_id,
+            first_term: log.term_at(log.purged().index + 1).unwrap_or(0),
+            purged_term: log.purged().term,
+        };
     }
 
     /// How many entries of the log are missing from a state whose last command is at `index`.

@@ -7,8 +7,6 @@
 //! | that many | the sessions, which include the active rules |
 //! | the rest | the state, as a [document](super::document) |
 
-use std::io::{self, Read};
-
 use bytes::{Buf, Bytes};
 
 use super::StateMachine;
@@ -18,7 +16,7 @@ use crate::raft::Sessions;
 use crate::raft::relay::new_sessions;
 use crate::types::message::LogPosition;
 
-const MAGIC: [u8; 8] = *b"SRSTATE1";
+pub(super) const MAGIC: [u8; 8] = *b"SRSTATE1";
 
 /// Everything that the log determines.
 #[derive(Debug)]
@@ -75,11 +73,7 @@ impl<T: StateMachine> Stored<T> {
 
     /// Begins a snapshot that can be finished without the state. Its error is only the cause, without the words of [`unstorable`].
     pub(super) fn capture(&self) -> Capture<Bytes> {
-        self.capture_with(&self.sessions)
-    }
-
-    pub(super) fn capture_with(&self, sessions: &Sessions) -> Capture<Bytes> {
-        let sessions = sessions.encode();
+        let sessions = self.sessions.encode();
         Capture::new(&self.state, Draft::new, Draft::len, move |state| {
             Ok(join(&sessions, state.finish::<T>()?))
         })
@@ -99,19 +93,6 @@ fn split(snapshot: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
 /// Replaces the sessions in a snapshot. The state keeps its bytes, so that all nodes that restore it get equal snapshots.
 pub(super) fn with_sessions(snapshot: &[u8], sessions: &Sessions) -> Result<Bytes, &'static str> {
     Ok(join(&sessions.encode(), split(snapshot)?.1.to_vec()))
-}
-
-/// Reads only the sessions of a snapshot, whatever its type and rules. `None`: it is damaged, or no snapshot.
-pub(super) fn read_sessions(mut from: impl Read) -> io::Result<Option<Sessions>> {
-    let [mut magic, mut len] = [[0; 8]; 2];
-    from.read_exact(&mut magic)?;
-    from.read_exact(&mut len)?;
-    if magic != MAGIC {
-        return Ok(None);
-    }
-    let mut bytes = Vec::new();
-    from.take(u64::from_le_bytes(len)).read_to_end(&mut bytes)?;
-    Ok(Sessions::decode(new_sessions(u32::MAX).limits(), &bytes).ok())
 }
 
 /// Reuses the state's buffer, because a copy of a large state would raise the peak of memory.

@@ -20,7 +20,7 @@ use super::limits::SessionLimits;
 use super::table::{SessionState, Sessions};
 
 const VERSION: u8 = 1;
-const WITH_RULES: u8 = 2;
+pub(super) const WITH_RULES: u8 = 2;
 
 impl Sessions {
     /// Encodes the sessions for a snapshot. All nodes that have applied the same entries produce the same bytes.

@@ -1,14 +1,19 @@
-//! A label that travels in the session table of a backup.
+//! A label that travels in the session table, because a snapshot has no spare field.
 //!
-//! The format of backups has no spare field, and 0.1.14 must still restore them. So the label is the only answer of a reserved session,
-//! which that release keeps without ever using it.
+//! The label is the only answer of a reserved session, which every release keeps without ever using it.
+
+use std::io::{self, Read};
 
 use bytes::Bytes;
 
+use super::encoding::WITH_RULES;
 use super::table::{SessionState, Sessions};
 
 /// The session's id, and the index of its newest entry. No entry of a log has this index, and no other session this id.
 const RESERVED: u64 = u64::MAX;
+
+/// No release has written a longer label.
+const MAX_LEN: u64 = 1 << 10;
 
 impl Sessions {
     /// Replaces the label. In a full table, it evicts a session, as opening one does.
@@ -23,8 +28,36 @@ impl Sessions {
         self.insert(RESERVED, state);
     }
 
-    pub(crate) fn take_label(&mut self) -> Option<Bytes> {
-        self.remove(RESERVED)?.answers.remove(&1)
+    pub(crate) fn label(&self) -> Option<&[u8]> {
+        Some(self.get(RESERVED)?.answers.get(&1)?)
+    }
+
+    /// Finds the label in [encoded](super::encoding) sessions, in constant memory and whatever their limits and rules.
+    pub(crate) fn read_label(from: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
+        fn numbers<const N: usize>(from: &mut impl Read) -> io::Result<[u64; N]> {
+            let mut bytes = [[0; 8]; N];
+            from.read_exact(bytes.as_flattened_mut())?;
+            Ok(bytes.map(u64::from_le_bytes))
+        }
+        let mut version = [0];
+        from.read_exact(&mut version)?;
+        if version == [WITH_RULES] {
+            numbers::<1>(from)?;
+        }
+        let [_, _, _, sessions] = numbers(from)?;
+        for _ in 0..sessions {
+            let [id, _, _, answers] = numbers(from)?;
+            for _ in 0..answers {
+                let [_, len] = numbers(from)?;
+                let mut answer = from.by_ref().take(len);
+                if id == RESERVED && len <= MAX_LEN {
+                    let mut label = Vec::new();
+                    return answer.read_to_end(&mut label).map(|_| Some(label));
+                }
+                io::copy(&mut answer, &mut io::sink())?;
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -34,7 +67,7 @@ mod tests {
     use crate::raft::{Batch, Session, SessionLimits};
 
     #[test]
-    fn a_label_fits_a_full_table_and_leaves_no_trace() {
+    fn a_label_fits_a_full_table_and_is_found_in_its_bytes() {
         let limits = SessionLimits::default().sessions(3);
         for opened in 0..=4 {
             let mut sessions = Sessions::new(limits);
@@ -42,13 +75,13 @@ mod tests {
             for entry in log.entries().take(opened) {
                 sessions.apply(&entry, |data| data).unwrap();
             }
-            let mut labeled = sessions.clone();
-            labeled.set_label("old".into());
-            labeled.set_label("new".into());
-            let mut decoded = Sessions::decode(limits, &labeled.encode()).unwrap();
-            assert_eq!(decoded.take_label().unwrap(), "new");
-            sessions.make_room();
-            assert_eq!(decoded, sessions, "{opened}");
+            let read = |it: &Sessions| Sessions::read_label(&mut &*it.encode()).unwrap();
+            assert_eq!((sessions.label(), read(&sessions)), (None, None));
+            sessions.set_label("old".into());
+            sessions.set_label("new".into());
+            let decoded = Sessions::decode(limits, &sessions.encode()).unwrap();
+            assert_eq!(decoded.label().unwrap(), b"new");
+            assert_eq!(read(&sessions).unwrap(), b"new");
         }
     }
 }

@@ -193,6 +193,11 @@ impl Sessions {
         }
     }
 
+    #[cfg(feature = "replicated")]
+    pub(super) fn get(&self, id: u64) -> Option<&SessionState> {
+        self.sessions.get(&id)
+    }
+
     pub(super) fn remove(&mut self, id: u64) -> Option<SessionState> {
         let state = self.sessions.remove(&id)?;
         self.by_use.remove(&state.last_used);

@@ -6,7 +6,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, DirEntry, File, TryLockError};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::store::files::open_patiently;
 const PREFIX: &str = "streamraft-";
 const SUFFIX: &str = ".part";
 
-/// How often a backup tries to write its part, or to rename it.
+/// How often a backup tries to rename its part.
 const ATTEMPTS: u32 = 10;
 
 /// The pause between two attempts to rename a part.
@@ -29,72 +29,89 @@ const RETRY: Duration = Duration::from_millis(50);
 const CHECK_STORAGE: &str =
     "the storage may have refused the data, so check its free space, quota and permissions";
 
-/// Replaces a file in `directory` atomically with what `write` writes. The caller must sync the directory.
-///
-/// The cleanup of another backup can mistake the part for an abandoned one: in the moment before it is locked, or at any time on a
-/// network file system whose locks do not reach other machines. The file is then written again.
-/// A mounted bucket may also remove a part whose upload has failed, which looks the same.
-pub(super) fn replace(
-    directory: &Path,
-    file: &Path,
-    mut write: impl FnMut(&mut File) -> io::Result<()>,
-) -> io::Result<()> {
-    for _ in 0..ATTEMPTS {
-        if Part::create(directory)?.complete(file, &mut write)? {
-            return Ok(());
-        }
-        tracing::info!(
-            ?file,
-            "the temporary file of a backup was removed: writing it again"
-        );
-    }
-    Err(io::Error::other(format!(
-        "its temporary file keeps disappearing: {CHECK_STORAGE}, or choose another directory if a \
-         program removes files from this one"
-    )))
+/// A locked part, which is removed when it is dropped.
+#[derive(Debug)]
+pub(super) struct Part {
+    file: File,
+    /// Comes last, because some file systems cannot remove an open file.
+    path: Removal,
 }
 
-/// A part that is not locked yet.
-struct Part {
-    path: PathBuf,
-    file: File,
+#[derive(Debug)]
+struct Removal(PathBuf);
+
+impl Drop for Removal {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
 }
 
 impl Part {
-    fn create(directory: &Path) -> io::Result<Self> {
+    pub(super) fn create(directory: &Path) -> io::Result<Self> {
+        Self::unlocked(directory)?.lock()
+    }
+
+    fn unlocked(directory: &Path) -> io::Result<Self> {
         let path = directory.join(format!("{PREFIX}{:016x}{SUFFIX}", seed()));
         let mut options = File::options();
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         options.write(true).create_new(true);
         let file = open_patiently(&path, |path| options.open(path))?;
-        Ok(Self { path, file })
+        let path = Removal(path);
+        Ok(Self { file, path })
     }
 
-    /// Locks, writes and renames the part. Returns `false` if a cleanup has taken it.
-    fn complete(
-        self,
-        target: &Path,
-        write: impl FnOnce(&mut File) -> io::Result<()>,
-    ) -> io::Result<bool> {
-        let Self { path, mut file } = self;
+    fn lock(self) -> io::Result<Self> {
         // Any other error means that the file system has no locks. A cleanup cannot lock the part then either.
-        if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
-            let _ = fs::remove_file(&path);
-            return Ok(false);
-        }
-        let written = write(&mut file).and_then(|()| file.sync_all());
-        let closed = written.and_then(|()| close(file, &path));
-        let closed =
-            closed.map_err(|it| io::Error::new(it.kind(), format!("{it}: {CHECK_STORAGE}")));
-        let Err(error) = closed.and_then(|lock| rename(lock, &path, target)) else {
-            return Ok(true);
-        };
-        match fs::remove_file(&path) {
-            Err(missing) if missing.kind() == ErrorKind::NotFound => Ok(false),
-            _ => Err(error),
+        match self.file.try_lock() {
+            Err(TryLockError::WouldBlock) => Err(taken()),
+            _ => Ok(self),
         }
     }
+
+    pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let written = self.file.write_all(bytes);
+        written.map_err(|error| unless_taken(&self.path.0, refused(&error)))
+    }
+
+    /// Makes the part durable, and renames it if `is_wanted` then returns `true`. The caller must sync the directory.
+    ///
+    /// The cleanup of another backup can mistake the part for an abandoned one: in the moment before it is locked, or at any time on a
+    /// network file system whose locks do not reach other machines. The error's kind is then `Interrupted`.
+    /// A mounted bucket may also remove a part whose upload has failed, which looks the same.
+    pub(super) fn replace(
+        self,
+        target: &Path,
+        is_wanted: impl FnOnce() -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let Self { file, path } = self;
+        let closed = file.sync_all().and_then(|()| close(file, &path.0));
+        let lock = closed.map_err(|error| unless_taken(&path.0, refused(&error)))?;
+        if !is_wanted()? {
+            return Ok(());
+        }
+        rename(lock, &path.0, target).map_err(|error| unless_taken(&path.0, error))
+    }
+}
+
+fn refused(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{error}: {CHECK_STORAGE}"))
+}
+
+/// Removes a part that has failed. If it is gone already, that is the cause.
+fn unless_taken(path: &Path, error: io::Error) -> io::Error {
+    match fs::remove_file(path) {
+        Err(missing) if missing.kind() == ErrorKind::NotFound => taken(),
+        _ => error,
+    }
+}
+
+fn taken() -> io::Error {
+    let problem = format!(
+        "its temporary file has disappeared: {CHECK_STORAGE}, or choose another directory if a program removes files from this one"
+    );
+    io::Error::new(ErrorKind::Interrupted, problem)
 }
 
 /// Closes a part, and checks that it was stored. Returns a duplicate that keeps the lock.
@@ -182,19 +199,12 @@ fn remove_unless_locked(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-    use std::thread;
-
     use super::*;
     use crate::test_folder::Folder;
 
     fn files(folder: &Path) -> Vec<PathBuf> {
         let entries = fs::read_dir(folder).unwrap();
         entries.map(|it| it.unwrap().path()).collect()
-    }
-
-    fn write(to: &mut File) -> io::Result<()> {
-        to.write_all(b"state")
     }
 
     #[test]
@@ -215,87 +225,32 @@ mod tests {
     #[test]
     fn a_cleanup_removes_an_interrupted_part_and_leaves_a_running_one() {
         let folder = Folder::new();
-        drop(Part::create(&folder).unwrap());
+        fs::write(folder.join("streamraft-0123456789abcdef.part"), "").unwrap();
         let (file, running) = (folder.join("backup"), Part::create(&folder).unwrap());
-        let completed = running.complete(&file, |to| {
-            remove_abandoned(&folder);
-            write(to)
-        });
-        assert!(completed.unwrap());
-        assert_eq!(files(&folder), [file]);
-    }
-
-    #[test]
-    fn a_closed_part_stays_locked_until_it_is_renamed() {
-        let folder = Folder::new();
-        let Part { path, file } = Part::create(&folder).unwrap();
-        file.lock().unwrap();
-        let lock = close(file, &path).unwrap();
         remove_abandoned(&folder);
-        rename(lock, &path, &folder.join("backup")).unwrap();
+        // The part is closed by then, and must still be locked.
+        let clean_up = || {
+            remove_abandoned(&folder);
+            Ok(true)
+        };
+        running.replace(&file, clean_up).unwrap();
+        assert_eq!(files(&folder), [file]);
     }
 
     #[cfg(unix)] // Wine and some file systems of Windows remove a file only when it is closed
     #[test]
     fn a_part_that_a_cleanup_takes_before_it_is_locked_is_given_up() {
         let folder = Folder::new();
-        let (file, removed) = (folder.join("backup"), Part::create(&folder).unwrap());
+        let (file, removed) = (folder.join("backup"), Part::unlocked(&folder).unwrap());
         remove_abandoned(&folder);
-        assert!(!removed.complete(&file, write).unwrap());
+        let replaced = removed.lock().unwrap().replace(&file, || Ok(true));
+        assert_eq!(replaced.unwrap_err().kind(), ErrorKind::Interrupted);
 
-        let locked = Part::create(&folder).unwrap();
-        let cleanup = File::open(&locked.path).unwrap();
+        let locked = Part::unlocked(&folder).unwrap();
+        let cleanup = File::open(&locked.path.0).unwrap();
         cleanup.lock_shared().unwrap();
-        assert!(!locked.complete(&file, write).unwrap());
+        assert_eq!(locked.lock().unwrap_err().kind(), ErrorKind::Interrupted);
         drop(cleanup);
         assert!(files(&folder).is_empty());
-    }
-
-    #[cfg(unix)] // Wine and some file systems of Windows remove a file only when it is closed
-    #[test]
-    fn a_backup_whose_part_is_removed_is_written_again_a_limited_number_of_times() {
-        for removals in [ATTEMPTS - 1, ATTEMPTS] {
-            let (folder, mut writes) = (Folder::new(), 0);
-            let file = folder.join("backup");
-            let replaced = replace(&folder, &file, |to| {
-                writes += 1;
-                if writes <= removals {
-                    fs::remove_file(&files(&folder)[0])?;
-                }
-                write(to)
-            });
-            let expected = (removals < ATTEMPTS).then(|| b"state".to_vec());
-            assert_eq!((replaced.is_ok(), writes), (expected.is_some(), ATTEMPTS));
-            assert_eq!(fs::read(file).ok(), expected);
-        }
-    }
-
-    #[test]
-    fn a_failed_write_leaves_the_old_file_and_no_part() {
-        let folder = Folder::new();
-        let file = folder.join("backup");
-        fs::write(&file, "old").unwrap();
-        let error = replace(&folder, &file, |_| Err(ErrorKind::StorageFull.into())).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::StorageFull);
-        assert_eq!(fs::read(&file).unwrap(), b"old");
-        assert_eq!(files(&folder), [file]);
-    }
-
-    #[test]
-    fn concurrent_backups_to_one_file_all_succeed() {
-        let folder = Folder::new();
-        let file = folder.join("backup");
-        thread::scope(|scope| {
-            for _ in 0..3 {
-                scope.spawn(|| {
-                    for _ in 0..4 {
-                        replace(&folder, &file, write).unwrap();
-                        remove_abandoned(&folder);
-                    }
-                });
-            }
-        });
-        assert_eq!(fs::read(&file).unwrap(), b"state");
-        assert_eq!(files(&folder), [file]);
     }
 }

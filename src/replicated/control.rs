@@ -102,7 +102,7 @@ impl Control {
         for (to, reply) in self.waiting.extract_if(.., is_over) {
             let _ = reply.send(match state.is_elected() {
                 true => Err(RequestError::Unknown(format!(
-                    "{to} is unreachable or too far behind, so {} remains the leader: try again when {to} is ready",
+                    "{to} is unreachable, too far behind or unable to lead, so {} remains the leader: try again when {to} is ready",
                     raft.node_id()
                 ))),
                 false => Ok(to),

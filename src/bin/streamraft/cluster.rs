@@ -24,25 +24,26 @@ pub(crate) fn is_meant(settings: &Settings) -> bool {
     let has_register = settings.is_set("register") || settings.is_set("register-file");
     // The variable STREAMRAFT_PEERS belongs to `streamraft run`, which has no replicated state.
     let is_named = settings.is_set("prefix") || settings.is_set("client-addresses");
+    let is_found = || candidates(settings).is_ok_and(|it| !it.is_empty());
     let is_typed = |name: &&str| settings.option(name).is_some();
     let options = ["prefix", "peers", "data-dir", "client-addresses"];
-    options.iter().any(is_typed) || !has_register && (is_named || !prefixes().is_empty())
+    options.iter().any(is_typed) || !has_register && (is_named || is_found())
 }
 
 /// The prefixes of the variables that only a service with a peer list or a replicated state has.
 fn prefixes() -> BTreeSet<String> {
     let is_set = |name: String| read(&name).is_some_and(|it| !__cli::tidy(&it).is_empty());
     let prefix = |name: String| {
-        let ends = [
-            "_PEERS",
-            "_PEERS_SECRET",
-            "_PEERS_SECRET_FILE",
-            "_NEW_CLUSTER",
-        ];
+        let ends = ["_PEERS", "_DATA_DIR"];
         let prefix = ends.iter().find_map(|end| name.strip_suffix(end))?;
         let has = |field| is_set(format!("{prefix}_{field}"));
-        let is_service =
-            (has("PEERS") || has("DATA_DIR")) && !has("REGISTER") && !has("REGISTER_FILE");
+        // Many programs have a data directory, so it counts only if it has the log of a node.
+        let has_log = || {
+            let [directory, id] = ["DATA_DIR", "ID"].map(|it| read(&format!("{prefix}_{it}")));
+            let node = format!("{}.node", id.as_deref().map_or("local", __cli::tidy));
+            directory.is_some_and(|it| Path::new(__cli::tidy(&it)).join(node).exists())
+        };
+        let is_service = (has("PEERS") || has_log()) && !has("REGISTER") && !has("REGISTER_FILE");
         (is_service && prefix != PREFIX).then(|| prefix.to_owned())
     };
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
@@ -55,17 +56,20 @@ fn prefix(settings: &Settings) -> Result<Option<String>, ReplicaError> {
     if let Some(prefix) = settings.get("prefix", plain)? {
         return Ok(Some(prefix));
     }
-    let mut found = Vec::from_iter(prefixes());
-    if let Some(name) = settings.name()? {
-        // The secret of one service must not be offered to another.
-        found.retain(|prefix| name_of(prefix) == name);
-    }
+    let mut found = candidates(settings)?;
     if found.len() > 1 {
         let problem =
             format!("the environment has the variables of the services {found:?}: choose one");
         return Err(invalid("prefix", problem));
     }
     Ok(found.pop())
+}
+
+/// The prefixes that fit `--name`, because the secret of one service must not be offered to another.
+fn candidates(settings: &Settings) -> Result<Vec<String>, ReplicaError> {
+    let name = settings.name()?;
+    let fits = |prefix: &String| name.as_ref().is_none_or(|it| *it == name_of(prefix));
+    Ok(prefixes().into_iter().filter(fits).collect())
 }
 
 fn name_of(prefix: &str) -> String {

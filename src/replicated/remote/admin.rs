@@ -4,6 +4,7 @@
 //! needs no further listener, and its peer list has all addresses.
 
 mod backup;
+pub(in crate::replicated) mod contact;
 mod fuzz;
 mod link;
 mod server;
@@ -26,7 +27,6 @@ use crate::types::id::NodeId;
 
 pub use fuzz::__decode_messages;
 pub(in crate::replicated) use server::{OperatorServer, own_report};
-pub(in crate::replicated) use settings::publish_address;
 pub(in crate::replicated) use status::Report;
 pub use status::{ClusterStatus, MemberStatus, Role};
 pub use transfer::TransferError;
@@ -57,8 +57,9 @@ pub(super) const NEEDS_PEERS_SECRET: &str =
 /// ```
 ///
 /// It connects to the addresses in the peer list, and proves what a peer proves: the peers' secret, or the certificate of a listed node.
-/// So a cluster without either admits every operator that reaches it, as it admits every peer. A single node admits operators only if it
-/// has a secret or certificates. With [the clients' secret](Self::for_clients), only the status is available.
+/// So a cluster without either admits every operator that reaches it, as it admits every peer. A node without a peer list stores its
+/// address and a random secret in its data directory, for its own user. A single node with a fixed port needs a secret or certificates.
+/// With [the clients' secret](Self::for_clients), only the status is available.
 ///
 /// Nodes of streamraft 0.2.0 and earlier serve no operators, and count as silent. An `Admin` keeps no connections and spawns no tasks.
 #[derive(Clone)]

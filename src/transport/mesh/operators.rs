@@ -11,6 +11,7 @@
 //!
 //! Absent here: what is said on an admitted connection.
 
+use bytes::Buf;
 use futures_util::StreamExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -46,22 +47,26 @@ pub(super) struct OperatorGate<I> {
 }
 
 impl MeshBuilder {
-    /// Sends the connections of operators to `admitted`, and returns whether there can be any.
+    /// Sends the connections of operators to `admitted`.
     ///
-    /// Whoever is admitted as a peer can already vote and read the state. That does not hold for a single node, which listens on
-    /// loopback without being asked to. So such a node needs a secret, or every local user could fetch its state.
+    /// Whoever is admitted as a peer can already vote and read the state. That does not hold for a single node, so such a node needs a
+    /// secret, or every local user could fetch its state.
     pub(crate) fn admit_operators(
         &mut self,
         admitted: mpsc::Sender<ClientSocket>,
         listed: &[NodeId],
-    ) -> bool {
-        let settings = &mut self.settings;
-        let is_open = listed.len() > 1 || settings.has_secret_setting || settings.tls.is_some();
-        settings.operators = Some(OperatorGate {
+    ) {
+        let is_open = listed.len() > 1 || self.has_credentials();
+        let me = std::slice::from_ref(&self.settings.hello.node_id);
+        self.settings.operators = Some(OperatorGate {
             admitted: is_open.then_some(admitted),
-            listed: [listed, std::slice::from_ref(&settings.hello.node_id)].concat(),
+            listed: [listed, me].concat(),
         });
-        is_open
+    }
+
+    /// Whether the mesh has certificates or a secret, if only `none`.
+    pub(crate) fn has_credentials(&self) -> bool {
+        self.settings.has_secret_setting || self.settings.tls.is_some()
     }
 }
 
@@ -124,25 +129,33 @@ impl OperatorDialer {
 
     /// Returns a connection on which the node expects a request, or the reason why there is none.
     pub(crate) async fn dial(&self, id: &NodeId, address: &str) -> Result<ClientSocket, String> {
-        let mut io = self.connect(id, address).await.map_err(|it| match it {
+        let (mut io, is_plain) = self.connect(id, address).await.map_err(|it| match it {
             HandshakeError::Unproven { .. } => {
                 "the node does not accept the secret: use the peers' secret of this service, and the node's address for peers".to_owned()
             }
             error => error.to_string(),
         })?;
-        let hello = FramedRead::new(&mut io, HelloCodec::<NodeId>::new())
-            .next()
-            .await;
-        self.check(hello, id)?;
+        // A node with a secret is silent until it has seen the first bytes. With TLS, the request waits for the hello, because the node
+        // could otherwise read it, and close the connection, before it has sent its hello.
+        if is_plain {
+            request(&mut io).await.map_err(|it| it.to_string())?;
+        }
+        let mut hello = FramedRead::new(&mut io, HelloCodec::<NodeId>::new());
+        self.check(hello.next().await, id)?;
+        let mut rest = hello.read_buffer_mut().split();
         let verdict = async {
-            io.write_all(&REQUEST).await?;
-            io.flush().await?;
-            io.read_u8().await
+            if !is_plain {
+                request(&mut io).await?;
+            }
+            match rest.try_get_u8() {
+                Ok(verdict) => Ok(verdict),
+                Err(_) => io.read_u8().await,
+            }
         };
         let refusal = match verdict.await {
             Ok(ADMITTED) => return Ok(io),
             Ok(NEEDS_SECRET) => {
-                "a single node serves operators only if it has a peers' secret: give it one from `openssl rand -hex 32`"
+                "a single node with a fixed port serves operators only if it has a peers' secret: give it one from `openssl rand -hex 32`"
             }
             Ok(NEEDS_CERTIFICATE) => {
                 "the certificate belongs to no node of the peer list: use that of a node"
@@ -158,16 +171,21 @@ impl OperatorDialer {
         Err(refusal.to_owned())
     }
 
-    async fn connect(&self, id: &NodeId, address: &str) -> Result<Box<dyn Io>, HandshakeError> {
+    /// Also returns whether the connection lacks TLS.
+    async fn connect(
+        &self,
+        id: &NodeId,
+        address: &str,
+    ) -> Result<(Box<dyn Io>, bool), HandshakeError> {
         let plain = || system::dial(address.into(), &Route::default());
         let io = plain().await?;
         match (&self.tls, &self.secrets) {
-            (Some(tls), _) => Ok(tls.dial(io, id).await?.0),
+            (Some(tls), _) => Ok((tls.dial(io, id).await?.0, false)),
             (None, Some(secrets)) => match secrets.dial(io).await {
-                Err(HandshakeError::RetryPlain) => Ok(plain().await?),
-                secured => secured,
+                Err(HandshakeError::RetryPlain) => Ok((plain().await?, true)),
+                secured => Ok((secured?, false)),
             },
-            (None, None) => Ok(io),
+            (None, None) => Ok((io, true)),
         }
     }
 
@@ -193,4 +211,9 @@ impl OperatorDialer {
         };
         Err(problem)
     }
+}
+
+async fn request(io: &mut Box<dyn Io>) -> std::io::Result<()> {
+    io.write_all(&REQUEST).await?;
+    io.flush().await
 }

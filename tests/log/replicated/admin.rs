@@ -100,11 +100,12 @@ async fn any_handle_shows_the_cluster_and_moves_its_leader() {
         after.is_some() && after != before
     })
     .await;
-    let refusal = b.transfer(Some("c")).await.unwrap_err();
-    assert!(
-        matches!(&refusal, TransferError::Refused(it) if it.contains("may not lead")),
-        "{refusal}"
-    );
+    // A new leader does not know at once who may lead.
+    until_async(PATIENCE, async || {
+        let error = b.transfer(Some("c")).await.unwrap_err();
+        matches!(error, TransferError::Refused(it) if it.contains("may not lead"))
+    })
+    .await;
     // Such futures run in request handlers.
     tokio::spawn(async move { (a.status().await, a.transfer(Some("")).await) })
         .await

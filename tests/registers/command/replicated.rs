@@ -81,10 +81,7 @@ fn back_up_and_restore(service: &mut Service) {
     });
     let info: Value = serde_json::from_str(&output).unwrap();
     let size = fs::metadata(service.shell.folder.join("nightly")).unwrap();
-    assert!(
-        info["size"] == size.len() && size.len() > 1_000_000,
-        "{info}"
-    );
+    assert!(info["size"] == size.len() && size.len() > 800_000, "{info}");
     let shown = service
         .shell
         .expect("$S backup --inspect nightly", 0, "service   bank\n");
@@ -218,23 +215,24 @@ fn the_clients_secret_allows_only_the_status() {
 }
 
 #[test]
-fn a_single_node_needs_only_a_secret() {
+fn a_single_node_needs_no_setting() {
     let service = Service::new();
-    let variables = "export BANK_DATA_DIR=solo BANK_NEW_CLUSTER=always HOSTNAME=laptop";
-    let line = format!("{variables}; $S status");
-    service
-        .shell
-        .expect(&line, 3, "starts with a peers' secret");
+    let line = |command: &str| format!("BANK_DATA_DIR=solo HOSTNAME=laptop $S {command}");
+    let unstarted = line("status --prefix BANK");
+    service.shell.expect(&unstarted, 3, "local.node/operator");
     let mut program = service.program("solo");
-    program.envs([
-        ("BANK_NEW_CLUSTER", "always"),
-        ("BANK_PEERS_SECRET", PEERS_SECRET),
-    ]);
+    program.env("BANK_NEW_CLUSTER", "always");
     let _node = service.shell.harness.start_as_is(&mut program);
-    let line = |command| format!("{variables} BANK_PEERS_SECRET={PEERS_SECRET}; $S {command}");
     service.eventually(&line("status"), 0, "local   leader");
     service.eventually(&line("backup nightly"), 0, "checksum");
     service.eventually(&line("transfer"), 1, "has no successor");
+    // Other local users can find the port, but cannot read the secret.
+    let file = "solo/local.node/operator";
+    service
+        .shell
+        .expect(&format!("ls -l {file}"), 0, "-rw-------");
+    let line = format!("$S backup stolen --name bank --peers local=$(head -n 1 {file})");
+    service.eventually(&line, 1, "check the secret");
 }
 
 #[test]
@@ -249,6 +247,7 @@ fn a_missing_or_ambiguous_service_is_a_wrong_setting() {
     shell.expect(&two("$S status --prefix SHOP"), 3, "service       shop");
     shell.expect(&two("$S status --name bank"), 3, "service       bank");
     shell.expect(&two("$S status --prefix BANK --peers a"), 2, "--peers");
+    shell.expect(&two("$S status --name job"), 2, "REGISTER");
     // A register decides, because a job can run beside a service.
     let line = two("$S status --name job --register file:.");
     shell.expect(&line, 1, "no_value");

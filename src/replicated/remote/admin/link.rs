@@ -8,21 +8,21 @@ use std::{fmt, io};
 use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 
-use super::Report;
-use super::settings::published_address;
+use super::settings::dialer;
+use super::{Report, contact};
 use crate::replicated::RequestError;
 use crate::replicated::control::ControlHandle;
 use crate::replicated::handle::MAX_TIMEOUT;
 use crate::replicated::remote::patience::Patience;
 use crate::replicated::remote::{MAX_REQUEST, Request, Response, frame, receive, send};
-use crate::transport::{ClientSecret, ClientSocket, DialError, OperatorDialer};
+use crate::transport::{ClientSecret, ClientSocket, DialError, Mesh, OperatorDialer};
 use crate::types::id::NodeId;
 
 pub(super) enum Link {
     /// The node in this process, with its address in the peer list.
     Local(NodeId, Option<String>, ControlHandle),
     Peer(NodeId, String, Arc<OperatorDialer>),
-    /// A node without a peer list, which has written its address to this file.
+    /// A node without a peer list, with the directory that has its [`contact`] file.
     Single(NodeId, PathBuf, Arc<OperatorDialer>),
     /// An address for clients, which may lead to any node.
     Client(String, ClientSecret),
@@ -64,7 +64,7 @@ impl Link {
     ) -> Result<(Bytes, ClientSocket), RequestError> {
         let mut patience = Patience::new(max_silence, None);
         let unsent = |error| RequestError::Unavailable(explain(&error));
-        let dialled = patience.wait(self.dial()).await.map_err(unsent)?;
+        let dialled = patience.wait(self.dial(service)).await.map_err(unsent)?;
         let mut socket = dialled.map_err(RequestError::Unavailable)?;
         let request = frame(&(request, service)).map_err(unsent)?;
         (send(&mut socket, &request, &mut patience).await).map_err(unsent)?;
@@ -83,13 +83,17 @@ impl Link {
         Ok((response.result?.unwrap_or_default(), socket))
     }
 
-    async fn dial(&self) -> Result<ClientSocket, String> {
+    async fn dial(&self, service: &str) -> Result<ClientSocket, String> {
         match self {
             Self::Local(..) => Err("this node needs no connection to itself".to_owned()),
             Self::Peer(id, address, dialer) => dialer.dial(id, address).await,
-            Self::Single(id, file, dialer) => {
-                dialer.dial(id, &published_address(file).await?).await
-            }
+            Self::Single(id, directory, configured) => match contact::read(directory).await? {
+                (address, Some(secret)) => {
+                    let dialer = dialer(&Mesh::builder(service, id.clone()).secret(secret));
+                    dialer.dial(id, &address).await
+                }
+                (address, None) => configured.dial(id, &address).await,
+            },
             Self::Client(address, secret) => match secret.dial(address.as_str().into()).await {
                 Ok(socket) => Ok(socket),
                 Err(DialError::Failed(cause)) => Err(cause),

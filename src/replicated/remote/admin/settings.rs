@@ -1,9 +1,6 @@
 //! Creates an [`Admin`] from the settings of a service.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::sync::Arc;
 
 use super::Admin;
@@ -14,12 +11,8 @@ use crate::replica::{ReplicaConfig, ReplicaError};
 use crate::replicated::control::ControlHandle;
 use crate::replicated::remote::client::{parse_addresses, parse_service};
 use crate::replicated::settings::LOCAL_ID;
-use crate::runtime::blocking;
 use crate::transport::{ClientSecret, Mesh, MeshBuilder, OperatorDialer};
 use crate::types::id::NodeId;
-
-/// The file in the directory of a node without a peer list that holds its address. Such a node listens on a random port by default.
-const ADDRESS_FILE: &str = "address";
 
 impl Admin {
     /// Reads the variables of a [`Replicated`](crate::replicated::Replicated) whose names start with `prefix`. It needs only `PEERS`, the
@@ -76,9 +69,8 @@ impl Admin {
             mesh = mesh.tls(tls);
         }
         let dialer = dialer(&config.add_secret(mesh)?);
-        let file = config.data_dir.join(format!("{id}.node"));
-        let single = (peers.is_empty())
-            .then(|| Link::Single(id, file.join(ADDRESS_FILE), Arc::clone(&dialer)));
+        let directory = config.data_dir.join(format!("{id}.node"));
+        let single = (peers.is_empty()).then(|| Link::Single(id, directory, Arc::clone(&dialer)));
         Ok(Self::with_links(
             service,
             peer_links(peers, &dialer).chain(single),
@@ -141,34 +133,4 @@ fn peer_links(
 ) -> impl Iterator<Item = Link> {
     let link = |(id, address)| Link::Peer(id, address, Arc::clone(dialer));
     peers.into_iter().map(link)
-}
-
-/// Tells operators where a node without a peer list listens. The node can run without that, so a failure is only logged.
-#[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
-pub(in crate::replicated) fn publish_address(directory: &Path, mut address: SocketAddr) {
-    if address.ip().is_unspecified() {
-        address.set_ip(Ipv4Addr::LOCALHOST.into());
-    }
-    let file = directory.join(ADDRESS_FILE);
-    if let Err(error) = fs::write(&file, format!("{address}\n")) {
-        tracing::warn!(
-            "operators will not find this node, because it cannot write {file:?}: {error}"
-        );
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
-pub(super) async fn published_address(file: &Path) -> Result<String, String> {
-    let path = file.to_owned();
-    let read = async {
-        let text = blocking::run("admin", move || fs::read_to_string(path))?;
-        text.await.map_err(std::io::Error::other)?
-    };
-    let text = read.await.map_err(|error| {
-        format!(
-            "cannot read {file:?}: {error}: a node without a peer list writes that file when it starts with a peers' secret, so give \
-             it one from `openssl rand -hex 32`"
-        )
-    })?;
-    Ok(text.trim().to_owned())
 }

@@ -3,7 +3,7 @@
 use streamraft::ReplicaConfig;
 use streamraft::replicated::Role;
 use support::folder::Folder;
-use support::sample::{conversation, sample};
+use support::sample::conversation;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -15,7 +15,7 @@ async fn an_admin_speaks_as_in_the_stored_conversation() {
     );
     let peers = [format!("a={}", listener.local_addr().unwrap())];
     let admin = super::admin(ReplicaConfig::new("bank", peers, "").id("a"));
-    let (frames, backup) = (conversation("operator"), sample("store/named_backup.hex"));
+    let frames = conversation("operator");
     let (opening, exchanges) = frames.split_at(3);
     let [status, transfer, stale] = exchanges.as_chunks::<2>().0 else {
         panic!("the sample has three exchanges");
@@ -33,7 +33,7 @@ async fn an_admin_speaks_as_in_the_stored_conversation() {
                 }
             }
             if exchange == stale {
-                socket.write_all(&backup).await.unwrap();
+                socket.write_all(&[0; 200]).await.unwrap();
             }
         }
     };
@@ -51,9 +51,12 @@ async fn an_admin_speaks_as_in_the_stored_conversation() {
         let expected = ["9f2c41d0", "0.3.0", "7.17-3fa2c1d0", "why"];
         assert_eq!(texts.map(|it| it.as_deref().unwrap()), expected);
         assert_eq!(admin.transfer(Some("a")).await.unwrap().as_str(), "a");
+        let (progress, seen) = std::sync::mpsc::channel();
+        let admin = admin.with_progress(move |done, len| progress.send((done, len)).unwrap());
         let file = folder.join("backup");
-        admin.backup_stale(&file, Some("a")).await.unwrap();
-        assert_eq!(std::fs::read(file).unwrap(), backup);
+        admin.backup_stale(&file, Some("a")).await.unwrap_err();
+        assert_eq!(seen.try_recv(), Ok((200, 200)));
+        assert!(!file.exists(), "zeros are no backup");
     };
     tokio::join!(node, operator);
 }

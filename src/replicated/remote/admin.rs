@@ -37,9 +37,6 @@ const STATUS_WAIT: Duration = Duration::from_millis(1_500);
 /// The pause before the nodes are asked again for a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) const NEEDS_PEERS_SECRET: &str =
-    "the clients' secret allows no backup and no transfer: use the peers' secret and the peer list";
-
 /// Shows, backs up and hands over a replicated state from another process. It does not need the state's type, and the service needs no
 /// code for it. The commands `streamraft status`, `backup` and `transfer` make these calls.
 ///

@@ -164,14 +164,21 @@ async fn a_backup_reports_its_progress_and_needs_more_than_the_clients_secret() 
     let client = Admin::for_clients("bank", [address], &client_secret).unwrap();
     let status = until_async(PATIENCE, async || client.status().await.ok()).await;
     assert_eq!(status.leader.unwrap().as_str(), "a");
-    let errors = [
-        client.backup(&file).await.unwrap_err().to_string(),
-        client.transfer(None).await.unwrap_err().to_string(),
-    ];
-    assert!(
-        errors.iter().all(|it| it.contains("use the peers' secret")),
-        "{errors:?}"
-    );
+    let other = site.folder.join("other");
+    until_async(PATIENCE, async || {
+        let errors = [
+            client.backup(&other).await.unwrap_err().to_string(),
+            client
+                .backup_stale(&other, None)
+                .await
+                .unwrap_err()
+                .to_string(),
+            client.transfer(None).await.unwrap_err().to_string(),
+        ];
+        errors.iter().all(|it| it.contains("use the peers' secret"))
+    })
+    .await;
+    assert!(!other.exists());
 }
 
 #[tokio::test]

@@ -67,7 +67,6 @@ impl Admin {
     /// Fails if the cluster has no leader, if the state cannot be stored, or if the file cannot be written or may not be replaced. An
     /// existing file is then unchanged.
     pub async fn backup(&self, file: impl AsRef<Path>) -> io::Result<BackupInfo> {
-        self.check_privilege().map_err(io::Error::other)?;
         let (file, deadline) = (file.as_ref(), Instant::now() + self.timeout());
         loop {
             let is_best =
@@ -99,7 +98,7 @@ impl Admin {
     }
 
     /// Fetches a backup that **can lack acknowledged writes**, from a cluster that has lost its majority. It comes from the node with the id
-    /// `node`, or else from the answering node that has applied the most. Otherwise it is like
+    /// `node`, or else from the node that has applied the most, preferring those that are ready. Otherwise it is like
     /// [`ReplicatedHandle::backup_stale`](crate::replicated::ReplicatedHandle::backup_stale).
     ///
     /// # Errors
@@ -109,7 +108,6 @@ impl Admin {
         file: impl AsRef<Path>,
         node: Option<&str>,
     ) -> io::Result<BackupInfo> {
-        self.check_privilege().map_err(io::Error::other)?;
         let link = match node.map(tidy) {
             Some(node) => {
                 let is_named = |it: &&Link| it.id().is_some_and(|id| id.as_str() == node);
@@ -130,7 +128,8 @@ impl Admin {
     async fn most_recent(&self) -> Result<&Link, String> {
         let answers = self.survey(self.search_time(), |_| false).await?;
         let cluster = Cluster::of(&answers);
-        let rank = |it: &Report| (!cluster.is_foreign(it), it.applied, it.unready.is_none());
+        // A node whose state differs from that of a majority is not ready, however much it has applied.
+        let rank = |it: &Report| (!cluster.is_foreign(it), it.unready.is_none(), it.applied);
         let best = reports(&answers).min_by_key(|(_, it)| Reverse(rank(it)));
         if answers.iter().any(|(_, it)| it.is_err()) {
             tracing::warn!(

@@ -113,14 +113,6 @@ impl Admin {
             progress: None,
         }
     }
-
-    /// Refuses a call that the nodes would refuse.
-    pub(super) fn check_privilege(&self) -> Result<(), String> {
-        match self.links.first() {
-            Some(Link::Client(..)) => Err(super::NEEDS_PEERS_SECRET.to_owned()),
-            _ => Ok(()),
-        }
-    }
 }
 
 pub(super) fn dialer(mesh: &MeshBuilder) -> Arc<OperatorDialer> {

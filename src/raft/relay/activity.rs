@@ -29,7 +29,7 @@ pub(super) struct Lag {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Roots {
     pub(crate) cluster_id: u32,
-    /// The term of the first entry that the log still has.
+    /// The term of the first entry that the log still knows.
     pub(crate) first_term: u64,
     /// The term of the entry before that one.
     pub(crate) purged_term: u64,
@@ -100,10 +100,13 @@ impl Activity {
         // Each failover makes the membership unsafe for a moment, but a vote that was once safe stays so.
         self.is_voter = has_vote && (self.is_voter || log.is_membership_safe());
         self.last = log.last().index;
+        // A log purges its very first entry as soon as rules are active, but keeps that entry's term.
+        let purged = Some(log.purged()).filter(|it| it.index > 1);
+        let purged = purged.unwrap_or_default();
         self.roots = Roots {
             cluster_id: membership.cluster_id,
-            first_term: log.term_at(log.purged().index + 1).unwrap_or(0),
-            purged_term: log.purged().term,
+            first_term: log.term_at(purged.index + 1).unwrap_or(0),
+            purged_term: purged.term,
         };
     }
 

@@ -23,7 +23,7 @@ const LABEL_PREFIX: [u8; 8] = u64::MAX.to_le_bytes();
 pub(super) struct Lineage {
     pub(super) founding: u32,
     pub(super) cluster_id: u32,
-    /// The term of the first entry that the node's log still had.
+    /// The term of the first entry that the node's log still knew.
     pub(super) first_term: u64,
     /// The term of the entry before that one.
     pub(super) purged_term: u64,

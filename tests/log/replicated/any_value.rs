@@ -123,7 +123,8 @@ async fn as_state(origin: Origin, directory: &Path) -> Verdict {
     let config = ReplicaConfig::new("c", ["a=127.0.0.1:0"], &data)
         .new_cluster("always")
         .id("a");
-    let restored = Replicated::<Verified>::restore(config, file).await;
+    let restored = Replicated::<Verified>::restore(config, &file).await;
+    std::fs::remove_file(file).unwrap();
     std::fs::remove_dir_all(data).unwrap();
     restored.map_err(|error| format!("the backup is not restored: {error}"))?;
     Ok(true)

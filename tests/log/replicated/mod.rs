@@ -2,6 +2,7 @@
 
 mod abandoned;
 mod any_value;
+mod backup_files;
 mod backups;
 mod bulk;
 mod bursts;

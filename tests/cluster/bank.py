@@ -18,7 +18,7 @@ from itertools import pairwise
 from cases import send_sigkill
 from ledger import Ledger, Outcome, balance
 from logs import CLUSTER, Process
-from programs import EXAMPLES, Namespace, is_ready, wait_until
+from programs import EXAMPLES, Namespace, is_ready, run, wait_until
 
 VOTE = re.compile(r"(?P<pod>bank-\d) is (?P<change>now|no longer|not) a voter")
 POSITION = re.compile(r"the log position of this node is (\S+)")
@@ -209,6 +209,25 @@ def evict(it: Bank) -> None:
     assert_gaps(it, since)
 
 
+def backup(it: Bank) -> None:
+    """Runs the job twice, so that the second backup must replace the first."""
+    manifest = (EXAMPLES / "bank/backup.yaml").read_text()
+    # Each image of this cluster has only one program.
+    manifest = edit(manifest, "localhost/bank:0.1.0\n              command: [streamraft]\n", "localhost/streamraft:0.1.0\n")
+    it.kubectl("apply -f -", manifest)
+    indices = []
+    for _ in range(2):
+        job = f"bank-backup-{secrets.token_hex(4)}"
+        it.kubectl(f"create job --from=cronjob/bank-backup {job}")
+        it.kubectl(f"wait job/{job} --for=condition=complete --timeout=300s")
+        assert it.kubectl(f"get job/{job} -o jsonpath={{.status.failed}}") == "", "the job needed several attempts"
+        [file] = CLUSTER.glob(f"n?/volumes/{it.namespace}-*/bank")
+        found = json.loads(run(CLUSTER.parents[1] / "debug/streamraft", "backup", "--inspect", file, "--json"))
+        print(f"evidence | Kubernetes | the backup job wrote {found}", flush=True)
+        indices.append(found["index"])
+    assert 0 < indices[0] < indices[1], indices
+
+
 def kill(it: Bank) -> None:
     victim = it.leader()
     send_sigkill(victim)
@@ -253,9 +272,11 @@ def recover(it: Bank) -> None:
     it.wait_for_votes(lost, "now", since)
 
 
-STEPS: dict[str, Callable[[Bank], None]] = {it.__name__: it for it in (start, grow, update, evict, kill, volume, five, three, one, recover)}
+STEPS: dict[str, Callable[[Bank], None]] = {
+    it.__name__: it for it in (start, grow, update, evict, backup, kill, volume, five, three, one, recover)
+}
 # The first list starts from the unchanged manifest. The last `kill` hits the survivor, so the replacements must elect a leader.
-ALL = ["start,evict,kill,one", "grow,update,kill,volume,five,three,recover,kill"]
+ALL = ["start,backup,evict,kill,one", "grow,update,kill,volume,five,three,recover,kill"]
 
 
 def measure(it: Bank, step: str) -> list[str]:
@@ -281,7 +302,7 @@ def measure(it: Bank, step: str) -> list[str]:
     problems = [f"{count} writes were {violation}" for violation, count in violations.items()]
     if not any(write.outcome is Outcome.ACKNOWLEDGED for write in it.ledger.between(end - 10, end)):
         problems.append("the Service takes no writes")
-    if step in ("start", "update", "evict") and (warnings or failures):
+    if step in ("start", "update", "evict", "backup") and (warnings or failures):
         problems.append("a healthy cluster logged a warning or failed a request")
     return problems
 

@@ -86,18 +86,6 @@ impl Founding {
     }
 
     fn advice(&self) -> String {
-        let expired = match self.permission {
-            Permission::Around(day) => format!(" ({} is not valid today)", day.text()),
-            Permission::Never | Permission::Always => String::new(),
-        };
-        let node = match self.config.can_lead {
-            true => "",
-            false => " on a node that can lead",
-        };
-        format!(
-            "If this service has had data, check that its volumes are mounted and that its peer list is complete, or restore a \
-             backup. If the service is new, restart with {}{node}{expired}",
-            self.config.permission_line(Day::today())
-        )
+        self.config.founding_advice(self.permission)
     }
 }

@@ -431,7 +431,7 @@ async fn a_replica_listens_on_ipv6_and_ipv4() {
 
 /// Starts a log from a member's settings and proposes an entry. Returns the entry's index.
 async fn propose(config: ReplicaConfig) -> u64 {
-    let (election, mesh, folder) = config.parts().expect("good settings");
+    let (election, mesh, folder) = config.new_cluster("always").parts().expect("good settings");
     let log = when_free(|| DiskLog::open(&folder, election.node_id(), "orders"));
     let mesh = mesh.carrying::<RaftMessage>().build().expect("a port");
     let log = log.expect("a folder");

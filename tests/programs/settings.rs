@@ -69,6 +69,7 @@ impl Replicas {
                     Command::new(of_example("settings"))
                         .env("SETTINGS_ID", id)
                         .env("SETTINGS_PEERS", list(&self.peers))
+                        .env("SETTINGS_NEW_CLUSTER", "always")
                         .env("SETTINGS_DATA_DIR", &*self.folder)
                         .env("SETTINGS_SERVICE", service.address().to_string()),
                 )

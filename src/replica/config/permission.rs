@@ -1,17 +1,20 @@
 //! The setting `new_cluster`, by which an operator declares that a service has never run. A date expires by itself, so a
 //! setting that stays in a manifest does no harm when a volume or a register is lost later.
 
+use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
 use humantime_serde::re::humantime::{format_rfc3339_seconds, parse_rfc3339};
 
 use super::{ReplicaConfig, ReplicaError, invalid_setting, tidy};
+use crate::config::FoundingPermit;
 use crate::runtime::clock::date_token;
 use crate::types::state::TOKENS_PER_SECOND;
 
 const FIELD: &str = "new_cluster";
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;
+const DAY_TOKENS: u64 = DAY_SECONDS * TOKENS_PER_SECOND;
 
 /// When a replica may assume that its service is new.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -32,10 +35,15 @@ impl Permission {
     }
 
     pub(crate) fn is_valid_on(self, today: Day) -> bool {
+        self.valid().contains(&(today.0 * DAY_TOKENS))
+    }
+
+    /// The wall-clock times at which it is valid, as terms.
+    fn valid(self) -> Range<u64> {
         match self {
-            Self::Never => false,
-            Self::Around(day) => day.0.abs_diff(today.0) <= 1,
-            Self::Always => true,
+            Self::Never => 0..0,
+            Self::Around(day) => day.0.saturating_sub(1) * DAY_TOKENS..(day.0 + 2) * DAY_TOKENS,
+            Self::Always => 0..u64::MAX,
         }
     }
 }
@@ -46,7 +54,7 @@ pub(crate) struct Day(u64);
 
 impl Day {
     pub(crate) fn today() -> Self {
-        Self(date_token() / TOKENS_PER_SECOND / DAY_SECONDS)
+        Self(date_token() / DAY_TOKENS)
     }
 
     /// Ignores a time after the date, because some YAML tools append one to a date without quotes.
@@ -72,6 +80,7 @@ impl ReplicaConfig {
     /// throwaway data, give `always`.
     ///
     /// - Replicated state [founds an empty cluster](crate::guide::replicated_cluster#found-a-cluster) only if one node has a valid setting.
+    ///   So does any other log that is built from these settings with [`parts`](Self::parts).
     /// - A replica that starts with a valid setting and finds no value in its register skips the
     ///   [first wait](crate::guide::registers#start-scale-and-stop).
     ///
@@ -93,6 +102,32 @@ impl ReplicaConfig {
             );
             invalid_setting(self.name(FIELD), problem)
         })
+    }
+
+    pub(crate) fn founding_permit(&self) -> Result<FoundingPermit, ReplicaError> {
+        let permission = self.permission()?;
+        Ok(FoundingPermit {
+            valid: permission.valid(),
+            was_valid: permission.is_valid_on(Day::today()),
+            advice: self.founding_advice(permission),
+        })
+    }
+
+    /// What to do about a log that is empty, and may not found a cluster.
+    pub(crate) fn founding_advice(&self, permission: Permission) -> String {
+        let expired = match permission {
+            Permission::Around(day) => format!(" ({} is not valid today)", day.text()),
+            Permission::Never | Permission::Always => String::new(),
+        };
+        let node = match self.can_lead {
+            true => "",
+            false => " on a node that can lead",
+        };
+        format!(
+            "If this service has had data, check that its volumes are mounted and that its peer list is complete, or restore a \
+             backup. If the service is new, restart with {}{node}{expired}",
+            self.permission_line(Day::today())
+        )
     }
 
     pub(crate) fn permission_line(&self, today: Day) -> String {

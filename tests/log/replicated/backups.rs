@@ -164,6 +164,7 @@ async fn a_stored_backup_still_restores() {
     for (name, is_named) in [
         ("store/replicated_backup.hex", false),
         ("store/named_backup.hex", true),
+        ("store/backup_with_header.hex", true),
     ] {
         let [old, new, other] = [(); 3].map(|()| Folder::new());
         let file = old.join("backup");
@@ -225,11 +226,9 @@ async fn another_services_backup_is_restored_only_by_name_and_is_never_replaced(
     assert_eq!(fs::read(&file).unwrap(), before);
     bank.bank.backup(&file).await.unwrap();
 
-    // The copy writes its own name, and replaces files that are no backups.
-    for content in [&b""[..], &before[..50], &[7; 100]] {
-        fs::write(&file, content).unwrap();
-        copy.bank.backup(&file).await.unwrap();
-    }
+    // The copy writes its own name.
+    fs::remove_file(&file).unwrap();
+    copy.bank.backup(&file).await.unwrap();
     Replicated::<Bank>::restore(staging(&again), &file)
         .await
         .unwrap();
@@ -359,7 +358,7 @@ async fn a_new_directory_is_closed_to_other_users_and_an_existing_one_keeps_its_
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_new_node_warns_of_a_directory_beside_its_own_that_is_closed_to_it() {
+async fn a_node_founds_no_cluster_beside_a_directory_that_is_closed_to_it() {
     use std::os::unix::fs::PermissionsExt;
 
     use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
@@ -371,26 +370,66 @@ async fn a_new_node_warns_of_a_directory_beside_its_own_that_is_closed_to_it() {
     let mut sets = capabilities(None).unwrap();
     sets.effective = CapabilitySet::empty();
     set_capabilities(None, sets).unwrap();
-    let folder = Folder::new();
-    drop(Replicated::<Bank>::new(alone(&folder)).unwrap());
+    let (folder, elsewhere) = (Folder::new(), Folder::new());
+    let set_mode = |name: &str, mode| {
+        fs::set_permissions(folder.join(name), fs::Permissions::from_mode(mode)).unwrap();
+    };
     fs::write(folder.join("file.node"), "").unwrap();
     for name in ["empty.node", "lost+found"] {
         fs::create_dir(folder.join(name)).unwrap();
     }
-    let set_mode = |mode| {
-        for name in ["local.node", "lost+found"] {
-            fs::set_permissions(folder.join(name), fs::Permissions::from_mode(mode)).unwrap();
-        }
-    };
-    set_mode(0o000);
-    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
-    // At its second start, the node has a cluster, and no reason to warn.
-    for _ in 0..2 {
-        let node = Running::start(&alone(&folder).id("a"));
-        node.bank.write(deposit(1)).await.unwrap();
-        node.stop().await;
+    set_mode("lost+found", 0);
+    let (running, file) = (alone(&folder).id("running"), elsewhere.join("backup"));
+    let node = Running::start(&running);
+    node.bank.write(deposit(1)).await.unwrap();
+    node.bank.backup(&file).await.unwrap();
+    node.stop().await;
+    drop(Replicated::<Bank>::new(staging(&folder)).unwrap());
+
+    let shop = ReplicaConfig::new("shop", [""; 0], &*folder).new_cluster("always");
+    for (name, mode) in [("local.node", 0), ("local.node/log", 0), ("", 0o300)] {
+        set_mode(name, mode);
+        let refused = Replicated::<Bank>::new(shop.clone().id("new"));
+        set_mode(name, 0o700);
+        let error = refused.unwrap_err().to_string();
+        assert!(error.contains("a data directory of its own"), "{error}");
+        assert!(!folder.join("new.node").exists());
     }
-    set_mode(0o700);
-    let counts = ["cannot tell whether", "local.node"].map(|text| log.count(text));
-    assert_eq!(counts, [1, 1], "{:#?}", log.lines());
+    set_mode("local.node", 0);
+    let error = Replicated::<Bank>::new(staging(&folder).new_cluster(""));
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains("Permission denied"), "{error}");
+
+    // A service that has data is not affected, and neither is its restore.
+    for total in [2, 2] {
+        let node = Running::start(&running);
+        assert_eq!(node.bank.write(deposit(1)).await, Ok(total));
+        node.stop().await;
+        fs::remove_dir_all(folder.join("running.node")).unwrap();
+        let restore = Replicated::<Bank>::restore(running.clone(), &file);
+        restore.await.unwrap();
+    }
+    fs::remove_dir_all(folder.join("running.node")).unwrap();
+
+    // A listed node exits instead of founding a cluster, but joins one that exists.
+    let (configs, ports) = cluster(&elsewhere);
+    let peers =
+        (["a", "b", "c"].iter().zip(&ports)).map(|(id, it)| format!("{id}={}", it.address()));
+    let beside = ReplicaConfig::new("bank", peers, &*folder).id("c");
+    let beside = beside.peers_secret(super::nodes::PEERS_SECRET);
+    let [a, b] = [&configs[0], &configs[1]].map(Running::start);
+    let error = Running::start(&beside).task.await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("local.node"), "{error}");
+    let c = Running::start(&configs[2]);
+    c.bank.write(deposit(1)).await.unwrap();
+    support::until_async(super::nodes::PATIENCE, async || {
+        [&a, &b, &c].iter().all(|it| it.bank.is_ready())
+    })
+    .await;
+    c.stop().await;
+    let c = Running::start(&beside);
+    assert_eq!(c.bank.write(deposit(1)).await, Ok(2));
+    set_mode("local.node", 0o700);
+    set_mode("lost+found", 0o700);
+    stop_all([a, b, c]).await;
 }

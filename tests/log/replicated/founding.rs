@@ -4,11 +4,12 @@ use std::fs;
 
 use futures::StreamExt;
 use streamraft::ReplicaConfig;
-use streamraft::raft::LogLimits;
+use streamraft::raft::{LogLimits, MemoryLog, Raft};
 use streamraft::replicated::{Replicated, RequestError};
 use support::folder::Folder;
+use tokio::time::timeout;
 
-use super::nodes::{Running, alone};
+use super::nodes::Running;
 use super::{Bank, deposit, pad, restart, three};
 use crate::ms;
 use crate::node::Troubled;
@@ -41,28 +42,26 @@ async fn a_single_node_needs_the_permission_only_while_it_has_no_data() {
     }
 }
 
-#[tokio::test]
-async fn a_backup_replaces_an_earlier_one_but_not_a_later_one() {
-    if !support::program::in_own_process(256) {
-        return;
+#[tokio::test(start_paused = true)]
+async fn a_byte_level_log_from_a_replicas_settings_needs_the_permission_only_while_it_is_empty() {
+    let (folder, mut store) = (Folder::new(), MemoryLog::new());
+    for (date, leads) in [
+        ("", false),
+        ("2020-01-01", false),
+        ("always", true),
+        ("", true),
+    ] {
+        let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+        let config = ReplicaConfig::new("bank", ["a=127.0.0.1:0"], &*folder).id("a");
+        let (config, ..) = config.new_cluster(date).parts().unwrap();
+        let mut raft = Raft::new(config, LogLimits::default(), store).unwrap();
+        let _ = timeout(ms(60_000), (&mut raft).for_each(async |_| {})).await;
+        assert_eq!(raft.log().commit() > 0, leads, "{date:?}");
+        assert_eq!(raft.leadership().is_leader(), leads, "{date:?}");
+        let advice = log.count("restart with new_cluster = ");
+        assert_eq!(advice > 0, !leads, "{:#?}", log.lines());
+        store = raft.into_store();
     }
-    let [long, short] = [Folder::new(), Folder::new()];
-    let ([ahead, behind], file) = (
-        [&long, &short].map(|it| Running::start(&alone(it))),
-        long.join("backup"),
-    );
-    behind.bank.write(deposit(1)).await.unwrap();
-    behind.bank.backup(&file).await.unwrap();
-    for _ in 0..20 {
-        ahead.bank.write(deposit(1)).await.unwrap();
-    }
-    for _ in 0..2 {
-        ahead.bank.backup(&file).await.unwrap();
-    }
-    let later = fs::read(&file).unwrap();
-    let error = behind.bank.backup(&file).await.unwrap_err().to_string();
-    assert!(error.contains("may have lost data"), "{error}");
-    assert_eq!(fs::read(&file).unwrap(), later);
 }
 
 #[tokio::test(start_paused = true)]

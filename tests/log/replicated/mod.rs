@@ -3,6 +3,7 @@
 mod abandoned;
 mod admin;
 mod any_value;
+mod backup_files;
 mod backups;
 mod bulk;
 mod bursts;

@@ -9,6 +9,7 @@ mod guard;
 mod libpq;
 mod released;
 mod released_4495dd1;
+mod replicated;
 mod results;
 mod run;
 mod sharing;

@@ -1,7 +1,9 @@
 //! Typed state that any node writes and reads: on virtual time here, and with real sockets and disks in the modules.
 
 mod abandoned;
+mod admin;
 mod any_value;
+mod backup_files;
 mod backups;
 mod bulk;
 mod bursts;

@@ -204,6 +204,28 @@ async fn a_doubtful_id_founds_nothing_but_keeps_its_data() {
 }
 
 #[tokio::test]
+async fn a_backup_is_restored_under_the_doubtful_name_that_it_has() {
+    let (old, new) = (Folder::new(), Folder::new());
+    let file = old.join("backup");
+    let in_code = ReplicaConfig::new("my shop", [""; 0], &*old).new_cluster("always");
+    let node = Replicated::<Nothing>::new(in_code).unwrap();
+    let handle = node.handle().with_timeout(PATIENCE);
+    let back_up = async {
+        handle.write(()).await.unwrap();
+        handle.backup(&file).await.unwrap();
+    };
+    node.run(pending::<()>(), back_up).await.unwrap();
+
+    let data_dir = new.to_str().unwrap();
+    let named = |name| settings(&[("CLUSTER", name), ("DATA_DIR", data_dir), ("PEERS", ",")]);
+    let imported = Replicated::<Nothing>::import(named("shop-$STAGE"), "my shop", &file);
+    assert_refused(imported.await, "ORDERS_CLUSTER");
+    let restored = Replicated::<Nothing>::restore(named("my shop"), &file);
+    restored.await.unwrap();
+    write(Replicated::new(named("my shop"))).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_leftover_value_is_no_excuse_while_the_intended_service_has_a_leader() {
     let folder = Folder::new();
     let address = format!("file:{}", folder.display());

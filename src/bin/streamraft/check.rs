@@ -112,7 +112,7 @@ async fn check_run(settings: &Settings) -> Result<Option<(Inspector, Option<Stri
     }
     mode?;
     let (name, program) = (plan.service_name(settings)?, plan.program());
-    let inspector = Inspector::new(&settings.config(&name)?)?;
+    let inspector = Inspector::new(&crate::plan::Plan::config(settings, &name)?)?;
     let found = plan.find_program().map_err(|(_, problem)| problem);
     if let Err(problem) =
         found.and_then(|()| streamraft::Program::check().map_err(|it| it.to_string()))

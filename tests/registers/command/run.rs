@@ -148,6 +148,7 @@ fn only_a_default_name_may_have_any_character() {
         let line = run(&format!("--name {name}"));
         shell.expect(&line, 2, "--name: the value contains");
     }
+    shell.expect("$S check -- 'bin/_job (1).sh'", 0, "");
     shell.expect(&run(""), 7, "");
     // The service exists now, so it keeps its name.
     shell.expect(&run("--name '_job (1).sh'"), 7, "");

@@ -43,10 +43,12 @@ fn sample_id(proposal: &[u8]) -> Option<SampleId> {
 
 /// A command that waits for its findings.
 #[derive(Debug)]
-struct Trial {
+struct Trial<I> {
     id: SampleId,
     /// When the command was first sent, and when last.
     sent: Option<(Instant, Instant)>,
+    /// When each member was first asked.
+    asked: BTreeMap<I, Instant>,
     /// The executables that have decoded it.
     passed: BTreeSet<u64>,
     refusal: Option<String>,
@@ -64,7 +66,9 @@ pub(super) struct Decision {
 pub(super) struct Vetting<I> {
     releases: Releases<I>,
     decode: Decode,
-    trials: BTreeMap<Key, Trial>,
+    trials: BTreeMap<Key, Trial<I>>,
+    /// The term of the last decision.
+    term: u64,
     /// For each other release, the member that was the first to pass the latest command.
     fastest: BTreeSet<I>,
     /// When a link last made progress with notes.
@@ -79,6 +83,7 @@ impl<I: Id> Vetting<I> {
             releases: Releases::new(now, release),
             decode,
             trials: BTreeMap::new(),
+            term: 0,
             fastest: BTreeSet::new(),
             moved_at: None,
             lines: LineBudget::default(),
@@ -114,6 +119,10 @@ impl<I: Id> Vetting<I> {
             .filter(|(key, _)| matches!(key, Key::Command { .. }))
             .collect();
         self.trials.retain(|key, _| commands.contains_key(key));
+        // Nothing is repeated while there is no leader, so that time must not count against a member.
+        if std::mem::replace(&mut self.term, log.state().term()) != self.term {
+            self.trials.values_mut().for_each(Trial::forget_sends);
+        }
         self.give_up_overdue(now, log);
         let (mut earlier, mut decision, mut samples) = (
             std::mem::take(&mut self.trials),
@@ -136,20 +145,12 @@ impl<I: Id> Vetting<I> {
             if lacks_finding || self.releases.is_starting {
                 decision.waiting.insert(key);
             }
-            if !lacks_finding {
-                trial.sent = None;
-            } else if trial
-                .sent
-                .is_none_or(|(_, last)| self.has_waited(now, last, RETRY))
-            {
-                for (member, executable) in others {
-                    if !trial.passed.contains(executable)
-                        && (trial.sent.is_some() || self.is_asked_first(member, *executable))
-                    {
-                        samples.entry(member).or_default().push(proposal.clone());
-                    }
+            if lacks_finding {
+                for member in self.ask(now, &mut trial) {
+                    samples.entry(member).or_default().push(proposal.clone());
                 }
-                trial.sent = Some((trial.sent.map_or(now, |(first, _)| first), now));
+            } else {
+                trial.forget_sends();
             }
             // A command that has passed may still wait for an earlier one, or for room in the log.
             if !others.is_empty() {
@@ -160,6 +161,25 @@ impl<I: Id> Vetting<I> {
             send(Topic::Samples, log, member, proposals, outbox);
         }
         decision
+    }
+
+    /// Returns the members that must get the command now, and records that.
+    fn ask(&self, now: Instant, trial: &mut Trial<I>) -> Vec<&I> {
+        let (first, last) = trial.sent.unwrap_or((now, now));
+        let is_retry = self.has_waited(now, last, RETRY);
+        // A link that is slow but keeps delivering postpones the retry. The other members must get their chance all the same.
+        let is_last_chance = first + MAX_WAIT <= now + PATIENCE;
+        trial.sent = Some((first, if is_retry { now } else { last }));
+        let mut members = Vec::new();
+        for (member, executable) in &self.releases.others {
+            let is_new = !trial.asked.contains_key(member)
+                && (is_last_chance || self.is_asked_first(member, *executable));
+            if !trial.passed.contains(executable) && (is_retry || is_new) {
+                trial.asked.entry(member.clone()).or_insert(now);
+                members.push(member);
+            }
+        }
+        members
     }
 
     /// If all members got each command, the queue for a slow one would stay full of them, and hold up that member's log.
@@ -176,7 +196,14 @@ impl<I: Id> Vetting<I> {
     /// A slow or dead member must not stop the writes.
     fn give_up_overdue(&mut self, now: Instant, log: &Replication<I>) {
         let is_late = |(first, _)| self.has_waited(now, first, PATIENCE) || first + MAX_WAIT <= now;
-        let is_overdue = |it: &&Trial| it.refusal.is_none() && it.sent.is_some_and(is_late);
+        let others = &self.releases.others;
+        let has_asked_all = |trial: &Trial<I>| {
+            let had_time = |member| trial.asked.get(member).is_some_and(|at| *at + RETRY <= now);
+            (others.iter()).all(|(member, it)| trial.passed.contains(it) || had_time(member))
+        };
+        let is_overdue = |it: &&Trial<I>| {
+            it.refusal.is_none() && it.sent.is_some_and(is_late) && has_asked_all(it)
+        };
         for trial in Vec::from_iter(self.trials.values().filter(is_overdue)) {
             while let Some((member, &executable)) =
                 (self.releases.others.iter()).find(|(_, it)| !trial.passed.contains(it))
@@ -294,14 +321,20 @@ impl<I: Id> Vetting<I> {
     }
 }
 
-impl Trial {
+impl<I> Trial<I> {
     fn new(id: SampleId) -> Self {
         Self {
             id,
             sent: None,
+            asked: BTreeMap::new(),
             passed: BTreeSet::new(),
             refusal: None,
         }
+    }
+
+    fn forget_sends(&mut self) {
+        self.sent = None;
+        self.asked.clear();
     }
 }
 

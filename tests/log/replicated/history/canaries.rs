@@ -135,6 +135,27 @@ async fn a_member_that_stops_or_disconnects_delays_no_write_and_a_silent_one_onl
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_loss_of_the_member_that_is_asked_first_lets_no_command_pass_unchecked() {
+    for election in [0, 2_000] {
+        let (mut group, [leader, id, third], _) = three::<Lenient>(short_log()).await;
+        let canary = update(&mut group, id).await;
+        group.run(ms(500)).await;
+        // The leader becomes the member that responds first.
+        group.deaf = Some(third);
+        group.until(canary.write(Command::Order(1))).await.unwrap();
+        drop(crash(&mut group, leader));
+        let write = tokio::spawn(async move { canary.write(cancel(1)).await });
+        group.run(ms(election)).await;
+        group.deaf = None;
+        let written = group.until(write).await.unwrap();
+        assert!(
+            matches!(written, Err(RequestError::Invalid(_))),
+            "{election}: {written:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_sample_is_sent_again() {
     let (mut group, [_, id, _], _) = three::<Lenient>(short_log()).await;
     let canary = update(&mut group, id).await;

@@ -16,7 +16,7 @@ const MAX_KINDS: usize = 16_384;
 const ARRAY_32: u8 = 0xdd;
 const MAP_32: u8 = 0xdf;
 
-/// Keeps the start of each collection, and the first record of each kind at each path. A value that is short enough for a default
+/// Keeps the start of each collection, the first record of each kind at each path, and the first one with each field. A value that is short enough for a default
 /// stays whole. `None`: nothing can be left out.
 pub(super) fn abridge(draft: &Draft) -> Option<Vec<u8>> {
     let mut walk = Walk {
@@ -37,7 +37,7 @@ struct Walk<'a> {
     /// How many maps and how many entries have begun, which locates the notes of the next ones.
     maps: usize,
     entries: usize,
-    /// The path and the kind of each map so far.
+    /// The path and the kind of each map so far, and the path of each field. A record is of one kind with or without a skipped field.
     seen: Table<(u64, u32), ()>,
     kept: Vec<u8>,
 }
@@ -86,7 +86,11 @@ impl Walk<'_> {
         let name = self.cursor.peek_text();
         let name = name.filter(|it| is_field || self.notes.names.get(it).is_some());
         self.value(path, depth)?;
-        self.value(name.map_or(path, |it| pair(path, hash(it))), depth)?;
+        let path = name.map_or(path, |it| pair(path, hash(it)));
+        if is_field {
+            self.seen.get_or_add((path, 0), || ());
+        }
+        self.value(path, depth)?;
         Some(is_field)
     }
 }

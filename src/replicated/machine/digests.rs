@@ -78,11 +78,16 @@ fn quick_fields<T: StateMachine>(
             None => drop(open.insert(field.path, field)),
         }
     }
-    if !open.is_empty() {
-        let short = abridge::<T>(specimen, may_abridge);
-        let is_open = |path| open.contains_key(&path);
-        for tested in (short.as_ref().unwrap_or(specimen)).fields::<T>(Some(&is_open)) {
-            (open.entry(tested.path)).and_modify(|it| it.is_default = tested.is_default);
+    let short = (!open.is_empty()).then(|| abridge::<T>(specimen, may_abridge));
+    // An untested field could be dropped with its data, so the whole state settles any that the copy lacks.
+    for specimen in short.flatten().iter().chain([specimen]) {
+        if open.is_empty() {
+            break;
+        }
+        for tested in specimen.fields::<T>(Some(&|path| open.contains_key(&path))) {
+            if let Some(field) = open.remove(&tested.path) {
+                field.is_default = tested.is_default;
+            }
         }
     }
     Ok(fields)

@@ -57,7 +57,7 @@ fn sizes() -> Vec<u8> {
 
 /// Defines a release. Each of its optional fields has one short value in all records, and only `sizes` holds its default.
 macro_rules! release {
-    ($name:ident: $($sizes:ident)?, $($reason:ident)?) => {
+    ($name:ident: $($sizes:ident)?, $($reason:ident)?, $($flag:ident)?) => {
         mod $name {
             use super::*;
 
@@ -79,7 +79,12 @@ macro_rules! release {
             }
 
             #[derive(Serialize, Deserialize)]
-            struct Entry { currency: String, #[serde(default)] stage: u8 }
+            struct Entry {
+                currency: String,
+                #[serde(default)] stage: u8,
+                // Only one entry, far from the start, has it.
+                $(#[serde(default, skip_serializing_if = "std::ops::Not::not")] $flag: bool,)?
+            }
 
             impl StateMachine for Shop {
                 type Command = u64;
@@ -90,7 +95,7 @@ macro_rules! release {
                         true => Order::Refunded { $($reason: 3,)? $($sizes: sizes())? },
                         false => Order::Open { amount, shop: 1, position: (2, 3) },
                     });
-                    self.by_amount.insert(amount, Entry { currency: "EUR".to_owned(), stage: 1 });
+                    self.by_amount.insert(amount, Entry { currency: "EUR".to_owned(), stage: 1, $($flag: amount == 350)? });
                     self.count += 1;
                 }
             }
@@ -98,9 +103,10 @@ macro_rules! release {
     };
 }
 
-release!(new: sizes, reason);
-release!(old: , reason);
-release!(lossy: sizes,);
+release!(new: sizes, reason, is_disputed);
+release!(old: , reason, is_disputed);
+release!(lossy: sizes, , is_disputed);
+release!(lacks_skipped_field: sizes, reason,);
 
 /// Three nodes whose snapshots have no orders. Returns a follower.
 async fn shop() -> (Group, u64) {
@@ -129,6 +135,7 @@ async fn a_rare_field_may_be_dropped_only_at_its_default_even_if_the_type_needs_
         REQUIRED.set(required);
         let store = stop(&mut group, id).await;
         let store = refuse::<lossy::Shop>(&mut group, id, store).await;
+        let store = refuse::<lacks_skipped_field::Shop>(&mut group, id, store).await;
         let back = restart::<old::Shop>(&mut group, id, store);
         group.until(back.caught_up()).await.unwrap();
     }

@@ -196,6 +196,28 @@ async fn a_role_creates_no_row_beside_a_table_that_it_may_not_read() {
 }
 
 #[tokio::test]
+async fn roles_that_name_one_schema_share_its_row_although_one_has_another_table() {
+    let (server, admin) = start().await;
+    create_as_released(&admin, "a", "other").await;
+    let schema = "create schema shared; grant all on schema shared to a, b;
+        alter default privileges for role a in schema shared grant all on tables to b";
+    run(&admin, schema).await;
+    let [a, b] = ["a", "b"].map(|role| format!("{}?schema=shared", address(&server, role)));
+    let last = write(&open(&a, "orders").unwrap()).await;
+    assert_eq!(version(&open(&b, "orders").unwrap()).await, Some(last));
+    assert_eq!(count(&admin, "a.streamraft_registers").await, 1);
+}
+
+#[tokio::test]
+async fn a_schema_in_the_address_does_not_overrule_the_signs_of_an_existing_row() {
+    let (server, admin) = start().await;
+    write(&open(&address(&server, "a"), "orders").unwrap()).await;
+    let error = refused_row(&format!("{}?schema=b", address(&server, "b"))).await;
+    assert!(error.contains("has a row in a."), "{error}");
+    assert_eq!(count(&admin, TABLES).await, 1);
+}
+
+#[tokio::test]
 async fn a_running_replica_restores_its_row_only_where_it_was() {
     let (server, admin) = start().await;
     create_as_released(&admin, "a", "other").await;

@@ -158,13 +158,13 @@ impl<I: Id> Vetting<I> {
             }
         }
         for (member, proposals) in samples {
-            send(Topic::Samples, log, member, proposals, outbox);
+            send(Topic::Samples, log, &member, proposals, outbox);
         }
         decision
     }
 
     /// Returns the members that must get the command now, and records that.
-    fn ask(&self, now: Instant, trial: &mut Trial<I>) -> Vec<&I> {
+    fn ask(&self, now: Instant, trial: &mut Trial<I>) -> Vec<I> {
         let (first, last) = trial.sent.unwrap_or((now, now));
         let is_retry = self.has_waited(now, last, RETRY);
         // A link that is slow but keeps delivering postpones the retry. The other members must get their chance all the same.
@@ -176,7 +176,7 @@ impl<I: Id> Vetting<I> {
                 && (is_last_chance || self.is_asked_first(member, *executable));
             if !trial.passed.contains(executable) && (is_retry || is_new) {
                 trial.asked.entry(member.clone()).or_insert(now);
-                members.push(member);
+                members.push(member.clone());
             }
         }
         members

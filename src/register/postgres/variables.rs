@@ -24,6 +24,9 @@ pub(super) struct Protection {
     pub(super) needs_tls13: Option<bool>,
     /// The address has a `gssencmode`, which never demands GSSAPI.
     pub(super) waives_gssapi: bool,
+    /// The address has an empty `sslcrl`, or an empty `require_auth`.
+    pub(super) waives_revocation: bool,
+    pub(super) waives_auth_method: bool,
 }
 
 /// A variable, or a file in the home directory, whose demand is unknown or cannot be met.
@@ -35,8 +38,6 @@ pub(super) struct Unusable {
 impl Protection {
     /// Fills in the options that the address lacks. Returns the source of each, for errors.
     pub(super) fn complete(&mut self, hosts: &[Host]) -> Result<Vec<String>, Unusable> {
-        // This verifies the server, and is the way out for a process that has the unsupported variables for another client.
-        let is_verified = self.mode == Some(Mode::VerifyFull);
         // libpq uses no TLS on a Unix socket, whatever the variables say.
         let has_tcp = !hosts.iter().all(Host::is_unix);
         let mut sources = Vec::new();
@@ -63,15 +64,15 @@ impl Protection {
             sources.push("PGSSLMINPROTOCOLVERSION=TLSv1.3".to_owned());
             self.needs_tls13 = Some(true);
         }
-        if !is_verified {
-            self.refuse_unsupported(hosts)?;
-        }
+        self.refuse_unsupported(hosts)?;
         Ok(sources)
     }
 
-    /// Fails if libpq would make a check that this client cannot make.
+    /// Fails if libpq would make a check that this client cannot make. The variable may be meant for another client in this process, so the
+    /// address can waive it.
     fn refuse_unsupported(&self, hosts: &[Host]) -> Result<(), Unusable> {
         let checks_issuer = match self.mode {
+            _ if self.waives_revocation => false,
             Some(Mode::Disable) => false,
             Some(Mode::VerifyCa | Mode::VerifyFull) => true,
             _ => self.roots.is_some(),
@@ -81,20 +82,26 @@ impl Protection {
         let crl = ("~/.postgresql/root.crl", in_home("root.crl").is_some());
         let gssapi = !self.waives_gssapi && is_required("PGGSSENCMODE")?;
         let demands = [
-            (is_set("PGSSLCRL"), checks_issuer),
-            (is_set("PGSSLCRLDIR"), checks_issuer),
-            (crl, checks_issuer),
-            (is_set("PGGSSENCMODE"), gssapi),
-            (is_set("PGREQUIREAUTH"), true),
-            (is_set("PGREQUIREPEER"), has_socket),
+            (is_set("PGSSLCRL"), checks_issuer, "sslcrl="),
+            (is_set("PGSSLCRLDIR"), checks_issuer, "sslcrl="),
+            (crl, checks_issuer, "sslcrl="),
+            (is_set("PGGSSENCMODE"), gssapi, "gssencmode=disable"),
+            (
+                is_set("PGREQUIREAUTH"),
+                !self.waives_auth_method,
+                "require_auth=",
+            ),
+            (is_set("PGREQUIREPEER"), has_socket, ""),
         ];
         let mut demands = demands.into_iter();
-        let Some(((name, _), _)) = demands.find(|((_, is_set), counts)| *is_set && *counts) else {
+        let Some(((name, _), _, waiver)) =
+            demands.find(|((_, is_set), counts, _)| *is_set && *counts)
+        else {
             return Ok(());
         };
-        let way_out = match has_socket {
-            true => "",
-            false => ", or write sslmode=verify-full in the address to connect without it",
+        let way_out = match waiver {
+            "" => String::new(),
+            _ => format!(", or add the option `{waiver}` to the address to connect without it"),
         };
         let problem = format!("the register in Postgres does not support this: remove it{way_out}");
         Err(Unusable { name, problem })
@@ -133,7 +140,7 @@ fn read<T>(
 
 /// The first word of a value. A missing line break can put a password behind it.
 fn shown(value: &str) -> String {
-    match value.split_once(|c: char| c.is_whitespace() || "&;".contains(c)) {
+    match value.split_once(|c: char| c.is_whitespace() || "&;=".contains(c)) {
         Some((word, _)) => format!("{:?}", format!("{word} ...")),
         None => format!("{value:?}"),
     }

@@ -305,6 +305,7 @@ fn a_variable_of_libpq_counts_if_it_demands_tls() {
     let url = format!("postgres://test@{}/postgres", port.address());
     let (plain, socket) = (format!("{url}?sslmode=disable"), address(&server, "test"));
     let verified = format!("{url}?sslmode=verify-full");
+    let waived = format!("{verified}&require_auth=&sslcrl=");
     let unbound = format!("{url}?channel_binding=prefer");
     let both = socket.replace(" port=", ",127.0.0.1 port=");
     for (address, variable, code, text) in [
@@ -340,7 +341,13 @@ fn a_variable_of_libpq_counts_if_it_demands_tls() {
         (&url, "PGSSLMODE=Off PGGSSENCMODE=disable", 0, ""),
         (&url, "PGSSLROOTCERT=system", 1, "adds PGSSLROOTCERT=system"),
         (&url, "PGREQUIREAUTH=md5", 2, "PGREQUIREAUTH: "),
-        (&verified, "PGREQUIREAUTH=md5", 1, "does not support TLS"),
+        (&verified, "PGREQUIREAUTH=md5", 2, "`require_auth=`"),
+        (
+            &waived,
+            "PGREQUIREAUTH=md5 PGSSLCRL=list",
+            1,
+            "does not support TLS",
+        ),
         (&url, "PGCHANNELBINDING=disable", 0, ""),
         (&unbound, "PGCHANNELBINDING=require", 0, ""),
         (&plain, "PGSSLMODE=require", 0, ""),

@@ -143,6 +143,7 @@ fn an_untidy_variable_counts_and_an_unknown_value_is_refused() {
         ("PGSSLMODE=require PGSSLROOTCERT='~/other.crt'", "", true, Invalid("PGSSLROOTCERT: ")),
         ("PGSSLMODE=verify-ca PGSSLROOTCERT=missing.crt", "", false, Invalid("PGSSLROOTCERT: ")),
         ("PGSSLMODE='require PGPASSWORD=hunter2'", "", false, Invalid("PGSSLMODE: ")),
+        ("PGSSLMODE=requirePGPASSWORD=hunter2", "", false, Invalid("PGSSLMODE: ")),
         ("PGSSLMODE=$(printf 'require\\377')", "", false, Invalid("PGSSLMODE: ")),
         ("PGSSLMODE=wrong", "?sslmode=require", true, Connects),
         ("PGREQUIRESSL=maybe", "", true, Invalid("PGREQUIRESSL: ")),

@@ -32,7 +32,7 @@ const BRACKETS: [(&str, &str); 6] = [
 pub(super) fn is_reference(text: &str) -> bool {
     // `${peers.secret}`, `{{resolve:ssm:peers}}`, `${op://shop/peers/password}`
     let mut bracketed = BRACKETS.iter().filter_map(|it| between(text, *it));
-    bracketed.any(|it| consists_of(it, "-_./:#") || is_bare_reference(it))
+    bracketed.any(|it| consists_of(it, "-_./:#?=|[]<+$") || is_bare_reference(it))
         || is_bare_reference(text)
         || contains_variable(text)
 }
@@ -52,7 +52,7 @@ pub(super) fn is_path(text: &str) -> bool {
     let is_rooted = ["/", "./", "../", "~/"]
         .iter()
         .any(|it| text.starts_with(it));
-    is_rooted && !text.contains(char::is_uppercase) && consists_of(text, "-_./@~")
+    is_rooted && !text.contains(char::is_uppercase) && consists_of(text, "-_./@~${}")
 }
 
 /// Whether the text has only letters, digits and these symbols.
@@ -126,6 +126,11 @@ mod tests {
             "%ORDERS_PEERS_KEY%",
             "<paste-your-secret-here>",
             "${ORDERS_KEY:-changeme}",
+            "${ORDERS_KEY:?required}",
+            "${ORDERS_KEY:=changeme}",
+            "${random_password.peers[0].result}",
+            "$(</etc/orders/peers.key)",
+            "{{.Values.orders.peersKey|quote}}",
             "$(ORDERS_KEY)",
             "${{env.ordersKey}}",
             "{{.Values.orders.peersKey}}",

@@ -142,8 +142,8 @@ impl Schedule {
 
     /// Replaces the system clock, for [a test](ManualLeadership::schedule).
     ///
-    /// The replica also [reports](crate::guide::schedules#if-a-clock-is-wrong) this clock to the other replicas, so give all its
-    /// schedules the same one.
+    /// The replica also [reports](crate::guide::schedules#if-a-clock-is-wrong) this clock to the other replicas, which then
+    /// check only the schedules that have the same time.
     pub fn clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
         self.sources.clock.replace(Arc::new(now));
         self

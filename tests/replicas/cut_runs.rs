@@ -219,3 +219,31 @@ fn the_times_in_which_no_replica_had_the_schedule_count_as_missed() {
         assert_eq!(runs.get(), 4);
     });
 }
+
+#[test]
+fn a_schedule_with_a_clock_of_its_own_does_not_stall_another() {
+    Service::run(async |service| {
+        let runs = Rc::new(Cell::new(0));
+        for _ in 0..4 {
+            let runs = Rc::clone(&runs);
+            service.start_with(|mut replica, stop| {
+                let report = replica.schedule("report", every(5)).unwrap();
+                let report = report.clock(service.clock()).run(async move |_, _| {
+                    runs.update(|it| it + 1);
+                    Ok(())
+                });
+                let (other, clock) = (
+                    replica.schedule("other", every(5)).unwrap(),
+                    service.clock(),
+                );
+                let other = other.clock(move || clock() - secs(86_400));
+                let other = other.run(async |_, _| Ok(()));
+                replica.run(futures::future::join(report, other), stop)
+            });
+        }
+        service.at(12_000).await;
+        service.stop(service.leader());
+        service.at(22_000).await;
+        assert_eq!(runs.get(), 3);
+    });
+}

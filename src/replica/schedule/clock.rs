@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::{MAX_TIME, log};
 use crate::diagnostics::fault_log::FaultLog;
-use crate::register_election::readings::{Reading, Readings, Verdict};
+use crate::register_election::readings::{Reading, Readings, TOLERANCE, Verdict};
 use crate::register_election::{Election, ReplicaId};
 use crate::runtime::clock::{now, timeout_at};
 
@@ -90,6 +90,10 @@ impl Clock {
 
     fn judge(&self) -> Verdict {
         let (own, now, mut previous) = (self.own(), now(), *self.previous.borrow());
+        // The reports say nothing about a schedule whose clock the program has set apart from the reported one.
+        if own.abs_diff(read(&self.link.0.borrow().source)) > TOLERANCE {
+            return Verdict::Own(own);
+        }
         let verdict = (self.link.0.borrow().readings).judge(now, own, &mut previous);
         self.previous.send_replace(previous);
         let mut is_logged = false;

@@ -34,7 +34,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use streamraft::Leadership;
-use streamraft::replicated::{Admin, Queryable, RemoteClient, Replicated, ReplicatedHandle, StateMachine};
+use streamraft::replicated::{
+    Admin, Queryable, RemoteClient, Replicated, ReplicatedHandle, StateMachine,
+};
 use tokio::net::TcpListener;
 
 #[cfg(feature = "jemalloc")]
@@ -266,7 +268,9 @@ async fn watch(addresses: &str, count: usize) -> Result<String, Failure> {
             logins,
             ..user.clone()
         };
-        Ok(clients[0].write(Command::Put(key.clone(), user.into())).await?)
+        Ok(clients[0]
+            .write(Command::Put(key.clone(), user.into()))
+            .await?)
     };
     watch::measure(watchers, write).await
 }
@@ -285,7 +289,8 @@ async fn print_states(mut leadership: Leadership) {
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    const USAGE: &str = "usage: typed_node plain PORT | copy PORT | watch ADDRESSES COUNT | backup FILE";
+    const USAGE: &str =
+        "usage: typed_node plain PORT | copy PORT | watch ADDRESSES COUNT | backup FILE";
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let listen = |port| TcpListener::bind(format!("127.0.0.1:{port}"));
     match Vec::from_iter(arguments.iter().map(String::as_str))[..] {

@@ -33,7 +33,10 @@ where
         let (received, expected) = (received.clone(), Arc::clone(&expected));
         tokio::spawn(async move {
             while let Some(number) = watcher.next().await {
-                if !number.as_ref().is_ok_and(|it| *it != expected.load(Relaxed)) {
+                if !number
+                    .as_ref()
+                    .is_ok_and(|it| *it != expected.load(Relaxed))
+                {
                     let _ = received.send(number.map(|_| Instant::now())).await;
                 }
             }

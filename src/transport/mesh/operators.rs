@@ -64,9 +64,10 @@ impl MeshBuilder {
         });
     }
 
-    /// Whether the mesh has certificates or a secret, if only `none`.
+    /// Whether the mesh admits only those who prove a secret or a certificate.
     pub(crate) fn has_credentials(&self) -> bool {
-        self.settings.has_secret_setting || self.settings.tls.is_some()
+        let secrets = self.settings.secrets();
+        self.settings.tls.is_some() || secrets.is_some_and(|it| !it.allows_plain())
     }
 }
 
@@ -117,6 +118,10 @@ pub(crate) struct OperatorDialer {
 }
 
 impl OperatorDialer {
+    /// The error for a node that runs, and has accepted the secret.
+    pub(crate) const NOT_SERVED: &str = "the node has closed the connection, as streamraft 0.2.0 and earlier do, which serve no \
+        operators: upgrade the node, and pace that update by its readiness probe";
+
     /// For the nodes of this mesh, which carries the messages `M`.
     pub(crate) fn new<M: Wire>(mesh: &MeshBuilder) -> Self {
         Self {
@@ -155,7 +160,7 @@ impl OperatorDialer {
         let refusal = match verdict.await {
             Ok(ADMITTED) => return Ok(io),
             Ok(NEEDS_SECRET) => {
-                "a single node with a fixed port serves operators only if it has a peers' secret: give it one from `openssl rand -hex 32`"
+                "a single node with a fixed port serves operators only if it has a peers' secret other than `none`: give it one from `openssl rand -hex 32`"
             }
             Ok(NEEDS_CERTIFICATE) => {
                 "the certificate belongs to no node of the peer list: use that of a node"
@@ -164,9 +169,7 @@ impl OperatorDialer {
             Ok(_) => {
                 "the node has refused the connection for an unknown reason: upgrade this program"
             }
-            Err(_) => {
-                "the node has closed the connection, as streamraft 0.2.0 and earlier do, which serve no operators: upgrade the node"
-            }
+            Err(_) => Self::NOT_SERVED,
         };
         Err(refusal.to_owned())
     }

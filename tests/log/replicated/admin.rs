@@ -131,16 +131,23 @@ async fn a_node_that_waits_for_its_cluster_is_no_voter() {
 
 #[tokio::test]
 async fn a_single_node_without_a_secret_admits_no_operator() {
-    let site = Site::new(&["a"]);
-    let handle = start(node(site.config("a")));
-    assert_eq!(ready(&handle).await.members[0].role, Role::Leader);
-    let file = site.folder.join("backup");
-    let error = admin(site.config("a")).backup(&file).await.unwrap_err();
-    assert!(
-        error.to_string().contains("only if it has a peers' secret"),
-        "{error}"
-    );
-    assert!(!file.exists());
+    for secret in [
+        None,
+        Some("none".to_owned()),
+        Some(format!("{SECRET},none")),
+    ] {
+        let site = Site::new(&["a"]);
+        let config = (secret.iter()).fold(site.config("a"), ReplicaConfig::peers_secret);
+        let handle = start(node(config));
+        assert_eq!(ready(&handle).await.members[0].role, Role::Leader);
+        let file = site.folder.join("backup");
+        let error = admin(site.config("a")).backup(&file).await.unwrap_err();
+        assert!(
+            error.to_string().contains("only if it has a peers' secret"),
+            "{secret:?}: {error}"
+        );
+        assert!(!file.exists());
+    }
 }
 
 #[tokio::test]

@@ -57,7 +57,9 @@ impl Admin {
     async fn start_transfer(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let deadline = Instant::now() + self.timeout();
         loop {
-            let answers = self.survey(self.search_time(), Report::is_leader).await;
+            // The leader of a smaller cluster in the same list is not ready, and must not end the search.
+            let is_wanted = |it: &Report| it.is_leader() && it.unready.is_none();
+            let answers = self.survey(self.search_time(), is_wanted).await;
             let answers = answers.map_err(TransferError::Refused)?;
             let cluster = Cluster::of(&answers);
             let leader =
@@ -99,8 +101,9 @@ impl Admin {
             let is_early = began.elapsed() < self.search_time();
             let is_wanted = |it: &Report| it.has_lease || is_early && it.id == *successor;
             let answers = self.survey(self.search_time(), is_wanted).await?;
-            let is_unlisted = self.links.iter().all(|it| it.id() != Some(successor));
-            let is_named = |it: &Report| is_unlisted && it.leader.as_ref() == Some(successor);
+            // The successor may be unlisted or out of reach, or serve no operators.
+            let is_silent = reports(&answers).all(|(_, it)| it.id != *successor);
+            let is_named = |it: &Report| is_silent && it.leader.as_ref() == Some(successor);
             match reports(&answers).find(|(_, it)| it.has_lease || is_named(it)) {
                 Some((_, it)) if it.leader.as_ref() == Some(successor) => return Ok(()),
                 Some((_, it)) => {

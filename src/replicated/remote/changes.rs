@@ -61,6 +61,7 @@ impl<T: Queryable> RemoteClient<T> {
     /// - **Cancel safety.** Dropping the future of `next` loses no change.
     ///
     /// Each stream has a connection of its own. See [the cost of watchers](Self#watchers).
+    #[expect(clippy::needless_pass_by_value, reason = "as in `read`")]
     pub fn changes(
         &self,
         query: T::Query,

@@ -278,7 +278,7 @@ async fn a_query_that_is_slower_than_a_poll_reaches_its_watchers() {
         let mut all = [(); 2].map(|()| client.changes(Query::Slow(ms(2_500))));
         assert_eq!(join_all(all.each_mut().map(next_count)).await, [0, 0]);
         let writes = async {
-            for count in 1.. {
+            for count in 1..u32::MAX {
                 counter.write(count).await.unwrap();
                 sleep(ms(10)).await;
             }

@@ -176,10 +176,12 @@ impl World {
             .window(backlog)
             .uncommitted(backlog);
         let disk = |id| {
-            let mut trouble = Trouble::default();
-            trouble.flush_time = ms(pick(&[1, 2, 10]));
-            // A node whose disk is nearly full takes a snapshot several times a second.
-            trouble.room_left = Some(pick(&[0, 1, 1, 1]) << 30).filter(|room| *room > 0);
+            let trouble = Trouble {
+                flush_time: ms(pick(&[1, 2, 10])),
+                // A node whose disk is nearly full takes a snapshot several times a second.
+                room_left: Some(pick(&[0, 1, 1, 1]) << 30).filter(|room| *room > 0),
+                ..Trouble::default()
+            };
             (id, Rc::new(RefCell::new(trouble)))
         };
         let disks = (1..=size).map(disk).collect();

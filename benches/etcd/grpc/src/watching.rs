@@ -55,9 +55,9 @@ async fn watcher(
     let responses = grpc.streaming(Request::new(requests), path, codec).await?;
     let mut responses = responses.into_inner();
     responses.message().await?.ok_or("no watch was created")?;
-    let numbers = responses.err_into().map_ok(|response| {
+    let numbers = responses.err_into::<Failure>().map_ok(|response| {
         let events = response.events.into_iter();
-        stream::iter(events.map(|it| Ok(it.kv.value.parse()?)))
+        stream::iter(events.map(|it| Ok::<u64, Failure>(it.kv.value.parse()?)))
     });
     Ok(numbers.try_flatten())
 }

@@ -90,6 +90,8 @@ async fn ordinary_names_and_paths_create_a_service() {
     let names = "orders/prod team#1 c++ backup@db1.service eu:orders_2 7 заказы 订单 ऑर्डर्स คำสั่งซื้อ cafe\u{301} سفارش\u{200c}ها";
     let directories = [
         "Program Files (x86)",
+        "Bob’s R&D – データ\u{3000}2",
+        "stage=prod",
         "OneDrive - R&D, Inc",
         "O'Brien",
         "RUNNER~1",
@@ -180,6 +182,18 @@ fn credentials_and_options_in_an_address_may_have_any_character() {
         assert_eq!(is_named, is_doubtful, "{address}: {lines}");
         assert!(!lines.contains("hunter2"), "{lines}");
     }
+}
+
+#[tokio::test]
+async fn what_unset_variables_leave_of_a_peer_list_founds_nothing() {
+    let folder = Folder::new();
+    let data_dir = folder.to_str().unwrap();
+    let listing = |list| settings(&[("ID", "c"), ("DATA_DIR", data_dir), ("PEERS", list)]);
+    for list in [",,c=127.0.0.1:0", "c=127.0.0.1:0,"] {
+        assert_refused(lead(listing(list)).await, "ORDERS_PEERS");
+    }
+    lead(listing("c=127.0.0.1:0")).await.unwrap();
+    lead(listing("c=127.0.0.1:0,")).await.unwrap();
 }
 
 #[tokio::test]

@@ -10,8 +10,9 @@ pub(super) const NAME_RULE: &str =
 /// Persian and Indic scripts put the two invisible joiners inside words.
 const SEPARATORS: &str = "-_./:@\u{200c}\u{200d}";
 
-/// What ordinary directories and URLs have besides, as in `Program Files (x86)`, `O'Brien` and `[::1]`.
-const PATH_SYMBOLS: &str = "~'&()[]!?+";
+/// What ordinary directories and URLs have besides, as in `Program Files (x86)`, `O'Brien` and `[::1]`. Some keyboards type other apostrophes,
+/// dashes and spaces.
+const PATH_SYMBOLS: &str = "~'&()[]!?+’–—\u{3000}";
 
 /// A letter or digit of any script, or a combining mark.
 fn is_letter(c: char) -> bool {
@@ -47,15 +48,17 @@ pub(super) fn stray_in_path(path: &str) -> Option<char> {
         let (before, rest) = (&path[..at], &path[at + c.len_utf8()..]);
         match c {
             ' ' if before.ends_with('/') => false,
-            ' ' => rest.starts_with(|c| is_letter(c) || "-_&+([".contains(c)),
+            ' ' => rest.starts_with(|c| is_letter(c) || "-–—_&+([".contains(c)),
             '#' => !before.is_empty() && may_follow_hash(rest),
             // `stage=prod/orders`, unlike a second assignment on the same line.
-            '=' => rest.contains('/') && !path.contains(' '),
+            '=' => {
+                (rest.contains('/') || before.ends_with(char::is_lowercase)) && !path.contains(' ')
+            }
             '\\' => cfg!(windows),
             // Percent-encoding, unlike systemd's `%i` and `%NAME%` on Windows.
             '%' => rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2,
             // What is left of `orders-$STAGE`, or of a list.
-            '-' | ',' => !rest.is_empty() && !rest.starts_with('/'),
+            '-' | ',' => !rest.is_empty() && !rest.starts_with(['/', '.']),
             _ => is_letter(c) || SEPARATORS.contains(c) || PATH_SYMBOLS.contains(c),
         }
     };

@@ -119,7 +119,9 @@ impl Admin {
         wait: Duration,
         is_wanted: impl Fn(&Report) -> bool,
     ) -> Result<Vec<Answer<'_>>, String> {
-        let silent = format!("no answer within {wait:?}: the node may be frozen or cut off");
+        let silent = format!(
+            "no answer within {wait:?}: the node may be frozen or cut off, or this may be another one of its ports"
+        );
         let mut answers = Vec::from_iter(self.links.iter().map(|it| (it, Err(silent.clone()))));
         let mut asking = FuturesUnordered::new();
         for (link, answer) in &mut answers {

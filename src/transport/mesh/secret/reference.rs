@@ -20,12 +20,13 @@ const STORES: [&str; 12] = [
 ];
 
 /// The brackets in which shells, Kubernetes and templates expect a name.
-const BRACKETS: [(&str, &str); 6] = [
+const BRACKETS: [(&str, &str); 7] = [
     ("${", "}"),
     ("$(", ")"),
     ("${{", "}}"),
     ("{{", "}}"),
     ("#{", "}"),
+    ("#{", "}#"),
     ("((", "))"),
 ];
 
@@ -132,6 +133,7 @@ mod tests {
             "$(</etc/orders/peers.key)",
             "{{.Values.orders.peersKey|quote}}",
             "$(ORDERS_KEY)",
+            "#{ORDERS_KEY}#",
             "${{env.ordersKey}}",
             "{{.Values.orders.peersKey}}",
             "{{resolve:ssm:peers}}",

@@ -218,6 +218,19 @@ async fn a_schema_in_the_address_does_not_overrule_the_signs_of_an_existing_row(
 }
 
 #[tokio::test]
+async fn a_replica_does_not_start_on_a_second_row_while_the_first_is_in_use() {
+    let (server, admin) = start().await;
+    create_as_released(&admin, "a", "orders").await;
+    create_as_released(&admin, "b", "orders").await;
+    let first = open(&address(&server, "a"), "orders").unwrap();
+    write(&first).await;
+    let second = open(&address(&server, "b"), "orders").unwrap();
+    let error = second.read().await.unwrap_err().to_string();
+    assert!(error.contains("apparently a second one in a."), "{error}");
+    write(&first).await;
+}
+
+#[tokio::test]
 async fn a_running_replica_restores_its_row_only_where_it_was() {
     let (server, admin) = start().await;
     create_as_released(&admin, "a", "other").await;

@@ -56,7 +56,7 @@ impl<T: Queryable> RemoteClient<T> {
     ///   is [not an event log](crate::replicated::ReplicatedHandle::changes).
     /// - **Failures.** The stream stays at one node, and moves to the next address within 3 s if that node is frozen or has lost its
     ///   majority. If no node serves it for the client's [timeout](Self::with_timeout) plus 2 s, it yields an error. A query that
-    ///   the node refuses yields an error at once.
+    ///   all nodes refuse yields an error at once.
     /// - **No end.** After an error, the stream pauses for a second and tries again. It yields the next reply even if that has not
     ///   changed, so the consumer learns that it is up to date again. Drop the stream to stop it.
     /// - **Cancel safety.** Dropping the future of `next` loses no change.
@@ -110,8 +110,6 @@ struct Watcher {
 impl Watcher {
     async fn next<T: Queryable>(&mut self) -> Result<T::Reply, RequestError> {
         if self.has_failed {
-            // The next node may run a release that knows the query.
-            self.shared.leave_node();
             self.seen = None;
             sleep(ERROR_PAUSE).await;
         }
@@ -127,6 +125,7 @@ impl Watcher {
         // A healthy node holds a poll, both before a failure and after the move to it.
         let limit = self.timeout + 2 * WATCH_WAIT;
         let (mut deadline, mut was_late) = (Instant::now() + limit, false);
+        let mut refusals = 0;
         loop {
             let (query, seen) = (self.query.clone()?, self.seen);
             let call = Call::begin(Arc::clone(&self.shared), self.timeout, deadline);
@@ -136,7 +135,7 @@ impl Watcher {
                     self.seen = Some(tag.get_u64_le());
                     return Ok(reply);
                 }
-                Ok(_) if seen.is_some() => was_late = false,
+                Ok(_) if seen.is_some() => (was_late, refusals) = (false, 0),
                 Ok(_) if Instant::now() + 2 * WATCH_WAIT < deadline => continue,
                 Ok(_) => {
                     let cause = "the node was busy with other queries";
@@ -145,6 +144,14 @@ impl Watcher {
                 // The consumer was busy, which says nothing about the nodes.
                 Err(RequestError::Unavailable(_)) if was_parked(deadline) && !was_late => {
                     was_late = true;
+                }
+                // During an update, the next node may run a release that knows the query.
+                Err(error @ RequestError::Invalid(_)) => {
+                    self.shared.leave_node();
+                    refusals += 1;
+                    if refusals >= self.shared.addresses.len() {
+                        return Err(error);
+                    }
                 }
                 Err(error) => return Err(error),
             }

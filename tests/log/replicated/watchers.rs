@@ -319,7 +319,12 @@ async fn a_refused_query_yields_its_cause_and_disturbs_no_other() {
     let mut balances = client::<Bank>(&[node.client_addr.unwrap()]).changes("alice".into());
     let error = next(&mut balances).await.unwrap_err().to_string();
     assert!(error.contains("`Replicated::serve_queries`"), "{error}");
-    node.stop().await;
+
+    let other_folder = Folder::new();
+    let updated = Running::new(serving(&alone(&other_folder)).serve_queries());
+    let both = client::<Bank>(&[&node, &updated].map(|it| it.client_addr.unwrap()));
+    assert_eq!(next(&mut both.changes("alice".into())).await, Ok(None));
+    stop_all([node, updated]).await;
 }
 
 #[tokio::test]

@@ -184,7 +184,6 @@ macro_rules! shapes {
 shapes! {
     denying: #[serde(deny_unknown_fields)] Plain {}
     defaulting: #[serde(default)] Plain {}
-    defaulting_by_path: #[serde(default = "Default::default")] Plain {}
     flattening: Plain { base }
     flattened: Flattened::new {}
     transparent: Plain {}

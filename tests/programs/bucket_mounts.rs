@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs, thread};
 
 use futures::future::try_join_all;
-use streamraft::replicated::{ReplicatedHandle, StateMachine};
+use streamraft::replicated::{BackupInfo, ReplicatedHandle, StateMachine};
 use support::folder::Folder;
 use support::process::Process;
 use support::program::{INSIDE, own_test};
@@ -136,12 +136,18 @@ async fn concurrent_backups_are_all_uploaded() {
     let text = ReplicatedHandle::<Text>::in_memory().await.unwrap();
     text.write(500_000).await.unwrap();
     text.backup("local").await.unwrap();
-    let expected = fs::read("local").unwrap();
+    // Each backup has its own time, so the bytes differ. Reading a file verifies its checksum.
+    let describe = |file: &Path| {
+        BackupInfo::read(file)
+            .map(|it| (it.index, it.size))
+            .unwrap()
+    };
+    let expected = describe(Path::new("local"));
     for _ in 0..3 {
         let backups = ["a", "a", "b", "c"].map(|it| text.backup(bucket.mount.join(it)));
         try_join_all(backups).await.unwrap();
         assert_eq!(bucket.files(), ["a", "b", "c"]);
-        let is_complete = |name: &String| bucket.stored(name) == expected;
+        let is_complete = |name: &String| describe(&bucket.storage.join(name)) == expected;
         assert!(bucket.files().iter().all(is_complete));
     }
 }

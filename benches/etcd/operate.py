@@ -117,7 +117,7 @@ def compare(options: argparse.Namespace, folder: Path) -> None:
     for count in options.watchers:
         compare_watchers(nodes, etcds, grpc, count, options.rounds)
     if nodes.users:
-        Users(nodes.users, "etcd", etcds, grpc, "etcd", "http://").run("--users", "--requests=1")  # writes each key once
+        Users(nodes.users, "etcd", etcds, grpc, "etcd", "http://").run("--users", "--requests=1", "--connections=256")  # writes each key once
         nodes.overwrite(nodes.users)
         compare_backups(nodes, etcds, etcdctl, options.rounds)
 

@@ -63,7 +63,7 @@ fn decide(own: u64, readings: impl Iterator<Item = u64>, awaited: usize) -> Verd
     }
 }
 
-/// What a replica knows of the other replicas' clocks.
+/// A replica's view of the other replicas' clocks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readings {
     /// The last report of each replica.

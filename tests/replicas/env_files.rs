@@ -13,7 +13,7 @@ use crate::doubtful_settings::{lead, try_settings};
 
 const STAGE: &str = "prod";
 
-/// What may stand for the stage. The first is the clean form.
+/// The spellings of the stage. The first is the clean form.
 const STAGES: [&str; 11] = [
     STAGE,
     "$STAGE",
@@ -86,7 +86,7 @@ fn quoted(text: &str) -> Option<(char, &str, &str)> {
     Some((quote, inside, rest))
 }
 
-/// What platforms deliver for a value that ends with the stage: each single change, each end after quotes, and a sample of other combinations.
+/// The texts that platforms deliver for a value that ends with the stage: each single change, each end after quotes, and a sample of other combinations.
 fn deliveries(start: &str, random: &mut StdRng) -> BTreeSet<String> {
     let mut lines = Vec::from_iter(STAGES.map(|it| (QUOTES[0], it, "")));
     lines.extend(QUOTES.map(|it| (it, STAGE, "")));

@@ -104,7 +104,7 @@ impl World {
     }
 }
 
-/// Returns the history of a schedule on so many replicas. The ledger has checked that no run was early.
+/// Returns the history of a schedule on this many replicas. The ledger has checked that no run was early.
 fn history(replicas: usize, events: &[(u32, Event)]) -> String {
     let features = Features {
         schedule: QUICK,

@@ -145,9 +145,9 @@ pub(crate) enum Event {
     BreakJob(Target, Duration),
     /// A follower gets the highest priority. The number is an index, as in [`Target::Any`].
     Prefer(usize),
-    /// The wall clock of one replica is wrong by so many seconds.
+    /// The wall clock of one replica is wrong by this many seconds.
     WrongClock(Target, i64, Duration),
-    /// All hosts are suspended for so many seconds.
+    /// All hosts are suspended for this many seconds.
     Suspend(i64),
 }
 

@@ -25,7 +25,7 @@ pub(super) struct Lag {
     pub(super) index: Option<u64>,
 }
 
-/// What tells a node's log from that of another cluster. A field is 0 if there is no such cluster or entry.
+/// The facts that distinguish a node's log from that of another cluster. A field is 0 if there is no such cluster or entry.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Roots {
     pub(crate) cluster_id: u32,

@@ -10,7 +10,7 @@ pub(super) const NAME_RULE: &str =
 /// Persian and Indic scripts put the two invisible joiners inside words.
 const SEPARATORS: &str = "-_./:@\u{200c}\u{200d}";
 
-/// What ordinary directories and URLs have besides, as in `Program Files (x86)`, `O'Brien` and `[::1]`. Some keyboards type other apostrophes,
+/// Further characters of ordinary directories and URLs, as in `Program Files (x86)`, `O'Brien` and `[::1]`. Some keyboards type other apostrophes,
 /// dashes and spaces.
 const PATH_SYMBOLS: &str = "~'&()[]!?+’–—\u{3000}";
 
@@ -57,7 +57,7 @@ pub(super) fn stray_in_path(path: &str) -> Option<char> {
             '\\' => cfg!(windows),
             // Percent-encoding, unlike systemd's `%i` and `%NAME%` on Windows.
             '%' => rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2,
-            // What is left of `orders-$STAGE`, or of a list.
+            // The remains of `orders-$STAGE`, or of a list.
             '-' | ',' => !rest.is_empty() && !rest.starts_with(['/', '.']),
             _ => is_letter(c) || SEPARATORS.contains(c) || PATH_SYMBOLS.contains(c),
         }

@@ -113,7 +113,7 @@ impl ReplicaConfig {
         })
     }
 
-    /// What to do about a log that is empty, and may not found a cluster.
+    /// The remedy for a log that is empty, and may not found a cluster.
     pub(crate) fn founding_advice(&self, permission: Permission) -> String {
         let expired = match permission {
             Permission::Around(day) => format!(" ({} is not valid today)", day.text()),

@@ -33,7 +33,7 @@ pub(crate) struct BackupWriter {
 struct Target {
     file: PathBuf,
     freshness: Freshness,
-    /// What the file held before the node was asked for its state.
+    /// The backup that the file held before the node was asked for its state.
     before: Option<BackupInfo>,
 }
 

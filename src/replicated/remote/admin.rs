@@ -67,7 +67,7 @@ pub struct Admin {
     progress: Option<Arc<dyn Fn(u64, u64) + Send + Sync>>,
 }
 
-/// What the node behind a link has said about itself, or why it has not.
+/// The report of the node behind a link, or the reason why there is none.
 type Answer<'a> = (&'a Link, Result<Report, String>);
 
 impl Admin {

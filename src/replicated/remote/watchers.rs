@@ -49,7 +49,7 @@ pub(super) struct Watchers {
     is_running: AtomicBool,
 }
 
-/// What the loop needs from the server.
+/// The parts of the server that the loop uses.
 pub(super) struct Source<'a, T> {
     pub(super) handle: &'a ReplicatedHandle<T>,
     pub(super) queries: &'a OnceLock<QueryFn<T>>,

@@ -49,7 +49,7 @@ pub(super) struct OperatorGate<I> {
 impl MeshBuilder {
     /// Sends the connections of operators to `admitted`.
     ///
-    /// Whoever is admitted as a peer can already vote and read the state. That does not hold for a single node, so such a node needs a
+    /// Any admitted peer can already vote and read the state. That does not hold for a single node, so such a node needs a
     /// secret, or every local user could fetch its state.
     pub(crate) fn admit_operators(
         &mut self,

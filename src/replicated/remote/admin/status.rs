@@ -12,7 +12,7 @@ use crate::transport::OperatorDialer;
 use crate::types::id::NodeId;
 use crate::types::membership::Membership;
 
-/// What a node says about itself, as the content of its response. A later release can append fields.
+/// A node's description of itself, as the content of its response. A later release can append fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::replicated) struct Report {
     pub(in crate::replicated) id: NodeId,

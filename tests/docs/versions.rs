@@ -11,15 +11,19 @@ fn the_changelog_begins_with_the_version_of_the_crate() {
     assert_eq!(version, manifest["package"]["version"].as_str());
 }
 
-/// The scripts and tests that guard the releases take their list from these headings.
+/// The scripts and tests that guard the releases take their list from the changelog.
 #[test]
 fn every_earlier_version_names_its_commit() {
     let releases = support::releases::all();
     let changelog = read("CHANGELOG.md");
     let earlier = changelog.lines().filter(|it| it.starts_with("## ")).skip(1);
-    for heading in earlier {
+    for heading in earlier.filter(|it| *it != "## Before 0.2") {
         let is_listed = releases.iter().any(|commit| heading.contains(commit));
         assert!(is_listed, "{heading:?} must end with `(commit HASH)`");
+    }
+    for (patch, commit) in releases[..=14].iter().enumerate() {
+        let release = format!("0.1.{patch} (commit {commit})");
+        assert!(changelog.contains(&release), "{release} is out of order");
     }
 }
 

@@ -1,16 +1,13 @@
-//! The released commits. The headings of `CHANGELOG.md` are the only list of them.
-
-/// The commit in a heading such as `## 0.1.1 (commit 591148c)`.
-fn commit(heading: &str) -> Option<&str> {
-    let (_, rest) = heading.strip_prefix("## ")?.split_once("(commit ")?;
-    rest.strip_suffix(')')
-}
+//! The released commits. `CHANGELOG.md` is the only list of them, and names each as `0.1.1 (commit 591148c)`.
 
 /// All released commits, oldest first.
 pub fn all() -> Vec<String> {
     let changelog = std::fs::read_to_string(crate::root().join("CHANGELOG.md")).unwrap();
-    let commits = changelog.lines().rev().filter_map(commit);
-    commits.map(str::to_owned).collect()
+    let mentions = changelog.split("(commit ").skip(1);
+    let commits = mentions.map(|rest| rest.split_once(')').expect("a closing parenthesis").0);
+    let mut commits = Vec::from_iter(commits.map(str::to_owned));
+    commits.reverse();
+    commits
 }
 
 /// This released commit and all later ones.

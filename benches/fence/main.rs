@@ -15,7 +15,7 @@ use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
 use support::folder::Folder;
 use support::harness::{Child, Harness};
-use support::pages::snippets;
+use support::pages::fencing_snippets;
 use support::postgres::Server;
 use support::reserved_port::ReservedPort;
 
@@ -44,7 +44,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(4);
 
 /// The guide's block of SQL that contains this text.
 fn sql(text: &str) -> String {
-    let mut blocks = snippets("src/guide/fencing.md", "sql").into_iter();
+    let mut blocks = fencing_snippets("sql").into_iter();
     blocks.find(|block| block.contains(text)).expect(text)
 }
 

@@ -52,7 +52,7 @@ use crate::types::message::{ClusterTag, Contacts, Message, MessageKind, Payload}
     message = "`{Self}` cannot be encoded, because it does not implement `Wire`",
     note = "a node yields `MsgRouter`s, which a socket cannot send: forward the node into a `transport::Router` that holds one socket \
             per peer, or into `transport::Lossy::new(socket)` if it has a single peer",
-    note = "see \"Plain framed sockets\" in `streamraft::guide::transports`",
+    note = "see \"Plain framed sockets\" in `streamraft::guide::compose`",
     note = "to send a message type of your own, implement `Payload` and `Wire` for it"
 )]
 pub trait Wire: Payload + 'static {

@@ -9,6 +9,7 @@ use std::{io, thread};
 use futures::{SinkExt, StreamExt};
 use streamraft::{Config, Replica, ReplicaConfig, Term, TinyRaft};
 use support::folder::Folder;
+use support::pages::fencing_snippets;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex};
 use tokio::runtime::Builder;
 use tokio::sync::watch;
@@ -16,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::read;
-use crate::snippets::{Parts, snippets, three_nodes};
+use crate::snippets::{Parts, three_nodes};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -52,7 +53,7 @@ async fn talk(
 
 #[test]
 fn the_recipes_show_the_code_that_is_tested() {
-    let blocks = snippets("src/guide/fencing.md", "");
+    let blocks = fencing_snippets("");
     let block = |name| blocks.iter().find(|it| it.contains(name)).expect(name);
     let here = read("tests/docs/recipes.rs");
     for name in ["fn every_hour", "fn talk"] {
@@ -63,7 +64,7 @@ fn the_recipes_show_the_code_that_is_tested() {
     for line in block("fn process_hour").lines().skip(1) {
         assert!(example.contains(line), "{line}");
     }
-    let functions = snippets("src/guide/fencing.md", "sql").remove(0);
+    let functions = fencing_snippets("sql").remove(0);
     let file = read("examples/outbox/fence.sql");
     assert!(functions.lines().eq(file.lines()), "the guide's SQL");
 }

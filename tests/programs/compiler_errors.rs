@@ -12,11 +12,11 @@ fn forwarding_a_node_straight_into_a_socket_names_the_routers_and_the_guide() {
     for text in [
         "transport::Router",
         "transport::Lossy",
-        "guide::transports",
+        "guide::compose",
         section,
     ] {
         assert!(error.contains(text), "{text}: {error}");
     }
-    let page = fs::read_to_string(support::root().join("src/guide/transports.md"));
+    let page = fs::read_to_string(support::root().join("src/guide/compose.md"));
     assert!(page.unwrap().contains(&format!("# {section}\n")));
 }

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use support::PATIENCE;
-use support::pages::snippets;
+use support::pages::fencing_snippets;
 use support::postgres::Server;
 use support::process::Process;
 
@@ -46,7 +46,7 @@ impl Session {
 
 /// The guide's block of SQL that contains this text.
 pub(crate) fn sql(text: &str) -> String {
-    let mut blocks = snippets("src/guide/fencing.md", "sql").into_iter();
+    let mut blocks = fencing_snippets("sql").into_iter();
     blocks.find(|block| block.contains(text)).expect(text)
 }
 

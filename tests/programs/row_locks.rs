@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use support::pages::snippets;
+use support::pages::{fencing_snippets, snippets};
 use support::postgres::Server;
 use support::sample::sample;
 use tokio_postgres::{Client, NoTls};
@@ -22,7 +22,7 @@ async fn without_functions_the_fence_and_the_hourly_job_free_the_row_of_a_silent
     let fence = crate::fences::sql("-- Once:");
     let fence = fence.split_once("\n\n").expect("tables, and a transaction");
     let runs = crate::fences::sql("create table runs");
-    let blocks = snippets("src/guide/fencing.md", "");
+    let blocks = fencing_snippets("");
     let once = blocks
         .iter()
         .find(|it| it.contains("fn process_hour"))

@@ -12,3 +12,10 @@ pub fn snippets(path: &str, opening: &str) -> Vec<String> {
     };
     blocks.map(|(_, block)| shown(block)).collect()
 }
+
+/// The [`snippets`] of the chapter that explains fencing, followed by those of its reference page.
+#[must_use]
+pub fn fencing_snippets(opening: &str) -> Vec<String> {
+    let pages = ["src/guide/jobs.md", "src/reference/fencing.md"];
+    pages.map(|page| snippets(page, opening)).concat()
+}

@@ -36,7 +36,7 @@ impl<I: Id> Term<I> {
     /// ```
     ///
     /// `try_for_each_concurrent` drops its unfinished items at the first error, so the source must deliver those again. The guide
-    /// has [a complete job](crate::guide::leadership#consume-a-stream).
+    /// has [a complete job](crate::guide::jobs#consume-a-stream).
     ///
     /// # Panics
     /// Like a timer, the gate panics if it has to wait outside a tokio runtime that has time enabled.

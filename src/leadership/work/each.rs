@@ -90,7 +90,7 @@ impl<I: Id> Leadership<I> {
     /// finish, as in a planned handover, and then restart. [Scheduled runs](crate::guide::schedules) in progress are not interrupted: the retry waits for them.
     /// It also waits for runs that start in the meantime, but then holds back further runs, so that overlapping runs cannot starve it.
     ///
-    /// After three [failures in a row](crate::guide::jobs#which-failures-count), the node hands leadership over to another fit node. It counts as fit again one minute after its
+    /// After three [failures in a row](Leadership#which-failures-count), the node hands leadership over to another fit node. It counts as fit again one minute after its
     /// last failure. A group's job is only retried. The guide lists [all kinds of failure](crate::guide::jobs#when-a-job-fails).
     ///
     /// ```

@@ -15,7 +15,8 @@ impl<I: Id> Leadership<I> {
     /// future is dropped when leadership is lost.
     ///
     /// **A planned handover does not wait for this future.** For work that should finish first, or restart with each leadership, use
-    /// [`each`](Self::each), and [`Term::gate`](crate::Term::gate) if that work consumes a stream.
+    /// [`each`](Self::each), and [`Term::gate`](crate::Term::gate) if that work consumes a stream. This method also does not yield
+    /// to a node in the same task, so work that never waits keeps that node from being polled.
     ///
     /// Dropping the future cannot recall a write that is already in flight, so send the [`Token`] with every write and have the
     /// receiver reject old tokens.

@@ -1,4 +1,4 @@
-//! The programs of the guide's page on composing, word for word, and tests that run them.
+//! The programs of the guide's chapter "Drive a node" and of the reference of transports, word for word, and tests that run them.
 
 mod consumer;
 mod embed;
@@ -65,8 +65,8 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     let pages = [
         "src/guide/compose.md",
         "src/guide/jobs.md",
-        "src/guide/transports.md",
         "src/replica/register/node.md",
+        "src/transport.md",
     ];
     let guide = pages.map(|page| snippets(page, "rust")).concat();
     for name in [
@@ -88,9 +88,9 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     let example = read("examples/own_protocol.rs");
     let is_its_part = |it: &String| it.contains("async fn serve") && example.contains(it);
     assert!(guide.iter().any(is_its_part));
-    let first = &snippets("src/guide/transports.md", "rust")[0];
-    assert!(read("examples/plain.rs").contains(first));
-    let json = &snippets("src/guide/transports.md", "rust,ignore")[0];
+    let plain = guide.iter().find(|it| it.contains("Framed::new(socket"));
+    assert!(read("examples/plain.rs").contains(plain.expect("plain sockets")));
+    let json = &snippets("src/transport.md", "rust,ignore")[0];
     assert!(program("json").replace("\n    ", "\n").contains(json));
     assert!(snippets("README.md", "rust").contains(&program("readme")));
 }

@@ -36,6 +36,8 @@ const MAX_TIME: u64 = 253_402_300_799_999;
 ///
 /// Created by [`Replica::schedule`](crate::Replica::schedule). By default, each time runs at least once, and if several times were missed,
 /// only the latest one runs. [The guide](crate::guide::schedules) states the exact guarantee.
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/schedule.md"))]
 #[must_use = "a schedule does nothing unless its work runs"]
 pub struct Schedule {
     sources: Sources,

@@ -23,6 +23,8 @@ use crate::types::state::{HardState, NodeState, NodeType};
 /// The work of a service, divided into numbered shares. Each share has one owner at a time, and moves when replicas come and go.
 ///
 /// Created by [`Replica::shares`](crate::Replica::shares). See [the guide](crate::guide::shares).
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/shares.md"))]
 #[derive(Clone, Debug)]
 #[must_use = "shares do nothing unless their work runs"]
 pub struct Shares(Arc<[Leadership]>);

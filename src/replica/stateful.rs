@@ -15,6 +15,7 @@ use crate::serving::{route::RouteError, saver::SaveCall};
 /// State that is divided into shares. Each part lives in the memory of its share's owner, and moves with the share.
 ///
 /// Created by [`Shares::with_cache`] or [`Shares::with_write_behind`]. See [the guide](crate::guide::state). Clones refer to the same state.
+/// [`Stateful`] describes handovers, reloads and saves.
 #[must_use = "the state is reachable only through this value"]
 pub struct StatefulShares<S> {
     shares: Shares,

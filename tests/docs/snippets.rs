@@ -154,6 +154,25 @@ fn the_replica_program_of_the_readme_is_the_code_tested_here() {
     assert_eq!(readme[1].trim(), dedented.join("\n").trim());
 }
 
+#[test]
+fn the_chapter_on_deploying_shows_the_replica_program_of_the_readme() {
+    let shown = snippets("src/guide/deploy.md", "rust");
+    assert_eq!(shown, snippets("README.md", "rust")[1..]);
+}
+
+/// `kube` takes minutes to build, so these snippets cannot be doctests.
+#[test]
+fn the_snippets_of_the_operator_are_parts_of_its_example() {
+    let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    let shown = snippets("src/reference/kubernetes.md", "rust,ignore");
+    let files = ["main", "controller", "shares"];
+    assert_eq!(shown.len(), files.len());
+    for (snippet, file) in shown.iter().zip(files) {
+        let example = unindented(&read(format!("examples/operator/{file}.rs")));
+        assert!(example.contains(&unindented(snippet)), "{file}");
+    }
+}
+
 /// `src/build.rs` copies the marked parts, and would copy nothing after a marker was lost.
 #[test]
 fn the_front_page_includes_both_programs_of_the_readme() {

@@ -1,4 +1,4 @@
-//! The first program of `state.md` as real processes, on Postgres with the guide's statements. Its owners are killed and frozen, and its
+//! The cache of `divide_work.md` as real processes, on Postgres with the guide's statements. Its owners are killed and frozen, and its
 //! requests are cancelled. The database keeps every acknowledged visit, and no cache lags behind it.
 //!
 //! `STREAMRAFT_ROUNDS` sets the number of rounds (1 by default), each of five kills and two freezes.
@@ -63,7 +63,8 @@ fn count(guard: &StateGuard<Visits>, name: &str) -> i64 {
 
 #[test]
 fn this_is_the_program_of_the_guide() {
-    let program = &snippets("src/guide/state.md", "rust,no_run")[0];
+    let programs = snippets("src/guide/divide_work.md", "rust,no_run");
+    let program = programs.iter().find(|it| it.contains("fn cache")).unwrap();
     let shown = &program[program.find("fn cache").unwrap()..program.find("#[tokio").unwrap()];
     let tested = fs::read_to_string(support::root().join("tests/programs/routing/visits.rs"));
     assert!(
@@ -76,7 +77,7 @@ fn this_is_the_program_of_the_guide() {
 
 /// The guide's statement that contains this text.
 fn statement(text: &str) -> String {
-    let script = &snippets("src/guide/state.md", "sql")[0];
+    let script = &snippets("src/guide/divide_work.md", "sql")[0];
     script
         .split(';')
         .find(|it| it.contains(text))

@@ -48,9 +48,9 @@ async fn _run(replica: streamraft::replicated::Replicated<Logins>, shutdown: imp
 }
 
 #[test]
-fn the_guide_shows_this_recipe() {
+fn the_reference_shows_this_recipe() {
     let (recipe, _) = include_str!("expiry.rs").split_once("\n// end").unwrap();
-    let snippets = support::pages::snippets("src/guide/replicated_log.md", "rust");
+    let snippets = support::pages::snippets("src/replicated.md", "rust");
     assert!(snippets.iter().any(|it| it.trim() == recipe));
 }
 

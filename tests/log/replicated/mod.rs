@@ -31,12 +31,10 @@ mod testing;
 mod upgrades;
 mod watchers;
 
-#[rustfmt::skip] // It begins with the guide's recipe, word for word.
+#[rustfmt::skip] // It begins with the reference's recipe, word for word.
 mod expiry;
-#[rustfmt::skip] // It begins with the guide's program, word for word.
+#[rustfmt::skip] // It begins with the guide's programs, word for word.
 mod guide;
-#[rustfmt::skip] // It begins with the guide's job, word for word.
-mod invoices;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;

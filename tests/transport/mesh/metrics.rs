@@ -176,7 +176,7 @@ async fn the_guide_lists_every_alert_and_says_rightly_which_apply_to_a_node() {
     let mesh = secure(1, Ca::new().tls(1)).report_metrics("mesh");
     let series = series_of(with_over(node(1, 1), mesh.build().unwrap())).await;
     let read = |file| std::fs::read_to_string(support::root().join(file)).unwrap();
-    let (guide, reference) = (read("src/guide/operations.md"), read("src/replica.md"));
+    let (guide, reference) = (read("src/reference/alerts.md"), read("src/replica.md"));
     let mut rows = guide.lines().filter(|it| it.starts_with("| `Streamraft"));
     for rule in read("examples/service/alerts.yml")
         .split("- alert: ")

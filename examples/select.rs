@@ -2,7 +2,7 @@
 //! `cargo run --example select`.
 //!
 //! This program manages its sockets itself: a `StreamMap` reads them, `timeout` finds dead ones, and a `Router` writes to them.
-//! `Router::from_connections` does the same for you, and the guide's page on composing has that shorter program.
+//! `Router::from_connections` does the same for you, and the guide's chapter "Drive a node" has that shorter program.
 
 mod three_nodes;
 

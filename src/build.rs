@@ -11,20 +11,29 @@
 use std::path::Path;
 use std::{env, fs, io};
 
-/// The guide, and the reference pages. Each of those is part of the documentation of the `.rs` file with the same name.
-const PAGES: [&str; 13] = [
+/// The guide and the reference. Each single page is part of the documentation of the `.rs` file with the same name.
+const PAGES: [&str; 22] = [
     "src/guide",
+    "src/reference",
     "src/config.md",
     "src/groups.md",
-    "src/tiny_raft.md",
+    "src/leadership/gate.md",
+    "src/leadership/views.md",
     "src/raft.md",
     "src/raft/store/disk.md",
+    "src/register.md",
     "src/replica.md",
     "src/replica/config.md",
     "src/replica/register/node.md",
+    "src/replica/schedule.md",
+    "src/replica/shares.md",
     "src/replicated.md",
     "src/replicated/remote/client.md",
+    "src/serving/route.md",
+    "src/serving/stateful.md",
     "src/sim.md",
+    "src/tiny_raft.md",
+    "src/transport.md",
     "src/witness.md",
 ];
 

@@ -21,7 +21,7 @@ const TABLES: &str = "
     create table if not exists invoices (hour bigint, token bigint);
 ";
 
-/// The functions from the guide's page about fencing.
+/// The functions from "Fence writes in Postgres" in the guide.
 const FENCE: &str = include_str!("../outbox/fence.sql");
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;

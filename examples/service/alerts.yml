@@ -1,5 +1,5 @@
 # Alerting rules for Prometheus. Add this file to `rule_files`, and adapt the values that the comments name.
-# The guide's page "Operations" explains each alert. An alert for a part that you do not use stays quiet.
+# src/reference/alerts.md explains each alert. An alert for a part that you do not use stays quiet.
 # The rules keep installations apart by the label `namespace`, if your scrape configuration adds one.
 # If it also adds a label `service`, replace that name below with `exported_service`.
 groups:

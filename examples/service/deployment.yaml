@@ -1,8 +1,8 @@
 # The example `service` as a plain Deployment: any number of replicas, without names and without disks. One of them does the job.
 # `kubectl get lease orders` shows which one. `kustomization.yaml` changes the name, the labels and the image.
 #
-# The very first leader comes after 30s, because nobody can know that there is none. There is no Lease in this file on purpose: an empty one says
-# that nobody leads. If you delete and apply the file while an old replica still finishes its work, two would lead.
+# The very first leader comes after 30s, because nobody can know that there is none. There is no Lease in this file on purpose: a blank one
+# counts as deleted, so it would not shorten that wait.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -80,11 +80,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     ///   [`applied`](Self::applied) if the state exceeds a few tens of megabytes.
     /// - **Snapshots store fields and variants by position.** You can rename them, and append variants. A node refuses a
     ///   snapshot, and names the cause, if a stored field or variant has moved, a field was added or removed, or an integer
-    ///   has gained or lost its sign. It cannot detect every other edit, nor moves in a snapshot from before 0.1.4.
-    /// - **A snapshot from before 0.1.5 may hold a wrong state** if the type reads other data than it writes. That includes
-    ///   `skip_serializing_if`, `skip_serializing` or `skip_deserializing` on a field, any `skip` attribute on a variant that is not the
-    ///   last, and a `from` or `deserialize_with` that reads another layout. No upgrade repairs it, so export the state from a running
-    ///   node first, preferably one that has never restarted or received a snapshot.
+    ///   has gained or lost its sign. It cannot detect every other edit.
     /// - **`Replicated` cannot open the log of such a state machine,** because it uses other formats.
     /// - **A state that postcard does not restore unchanged** is stored with its field names instead, for example while it has a
     ///   `serde_json::Value` or a field that `skip_serializing_if` omits. Each snapshot chooses its format, so an edit of such a type must

@@ -1,4 +1,4 @@
-"""Operates the example `bank` under load, from its own manifest and with the steps of "Replicated state" in the guide's page about Kubernetes.
+"""Operates the example `bank` under load, from its own manifest and with the steps of "Operate a StatefulSet" in src/reference/kubernetes.md.
 
 Fails if a write is lost or repeated, if a step does not end with a full cluster, or if a rolling update logs a warning or fails a request.
 """

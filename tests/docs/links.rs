@@ -91,16 +91,25 @@ fn every_link_of_a_page_leads_to_its_place_in_the_package() {
 }
 
 #[test]
-fn every_link_from_the_code_finds_its_heading_in_the_guide() {
-    for source in files("src", ".rs") {
-        for (_, target) in links(&read(&source)) {
-            let place = target
-                .split_once("guide::")
-                .and_then(|(_, it)| it.split_once('#'));
-            if let Some((page, anchor)) = place {
-                let page = format!("src/guide/{}.md", page.replace("::", "/"));
-                assert!(has_heading(page.as_ref(), anchor), "{source:?}: {target}");
-            }
+fn every_link_from_the_code_finds_its_heading() {
+    let sources = files("src", ".rs");
+    let pages = files("src", ".md");
+    for source in &sources {
+        for (_, target) in links(&read(source)) {
+            let Some((item, anchor)) = target.split_once('#').filter(|_| !target.contains("://"))
+            else {
+                continue;
+            };
+            let module = item.trim_start_matches("crate::").replace("::", "/");
+            let page = root().join(format!("src/{module}.md"));
+            let is_there = if module.starts_with("guide/") || module.starts_with("reference/") {
+                has_heading(&page, anchor)
+            } else {
+                // Only rustdoc knows the file of a re-exported item.
+                let mut places = pages.iter().chain(&sources);
+                places.any(|it| has_heading(it, anchor))
+            };
+            assert!(is_there, "{source:?}: {target}");
         }
     }
 }

@@ -26,7 +26,7 @@ fn the_index_names_every_example_and_no_other() {
 #[test]
 fn the_files_functions_and_tests_that_the_guide_names_exist() {
     let mut named = 0;
-    let mut chapters = files("src/guide", ".md");
+    let mut chapters = [files("src/guide", ".md"), files("src/reference", ".md")].concat();
     chapters.push(root().join("benches/README.md"));
     for chapter in chapters {
         let text = fs::read_to_string(&chapter).expect("a chapter");
@@ -99,12 +99,12 @@ fn every_claim_of_the_safety_chapter_names_a_function_and_a_test() {
 }
 
 #[test]
-fn every_chapter_is_in_the_guide() {
-    let guide = read("src/guide.rs");
-    let chapters = files("src/guide", ".md");
+fn every_page_is_in_the_guide_or_the_reference() {
+    let guide = read("src/guide.rs") + &read("src/reference.rs").replace("(\n    ", "(");
+    let chapters = [files("src/guide", ".md"), files("src/reference", ".md")].concat();
     assert!(chapters.len() >= 6);
     for chapter in &chapters {
-        let name = chapter.strip_prefix(root().join("src/guide"));
+        let name = chapter.strip_prefix(root().join("src"));
         let name = name.expect("found there").with_extension("");
         let name = name.to_string_lossy().replace(['/', '\\'], " / ");
         let is_in = |call| has_word(&guide, &format!("{call}!({name}"));

@@ -182,7 +182,7 @@ fn the_cores_are_pure_the_driver_has_no_rules_and_imports_point_down() {
         let path = file.strip_prefix(root().join("src")).expect("found there");
         let path = path.with_extension("");
         let names: Vec<_> = path.iter().map(|it| it.to_string_lossy()).collect();
-        let is_in_a_layer = !["bin", "build", "guide", "lib"].contains(&&*names[0]);
+        let is_in_a_layer = !["bin", "build", "guide", "lib", "reference"].contains(&&*names[0]);
         if is_in_a_layer && !file.ends_with("tests.rs") {
             found.extend(violations(&names.join("::"), &read(&file), &layers));
         }

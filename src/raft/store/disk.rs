@@ -84,7 +84,7 @@ use crate::types::state::HardState;
 ///   or missing, or if the directory belongs to another node or cluster. Snapshots are verified when they are read.
 /// - **Upgrades.** A log written by an earlier release is converted to the current format, in one transaction, when it
 ///   is opened.
-/// - **Blocking.** Opening reads the whole log on the calling thread, which takes a few seconds per GiB. Dropping the
+/// - **Blocking.** Opening reads the whole log from the disk, on the calling thread. Dropping the
 ///   store waits up to 10 s for the disk.
 /// - **Full disk.** A flush fails with [`LogStoreError::Full`] but keeps its writes. The next flush retries them, using
 ///   the space of a discarded snapshot or of the reserve. Reads may have to wait in the meantime.

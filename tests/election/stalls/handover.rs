@@ -243,7 +243,7 @@ fn a_stalling_leader_tries_another_successor_if_the_first_cannot_save_its_vote()
     assert_eq!(service.await_lease().0, healthy);
 }
 
-/// The figure of `failover.md`. Either the successor crashes, or all peers are out of reach for the time in which it could take over.
+/// The figure of `src/config.md`. Either the successor crashes, or all peers are out of reach for the time in which it could take over.
 #[test]
 fn a_handover_to_peers_that_fail_pauses_the_job_for_about_five_seconds() {
     for (count, all_fail) in [(3, false), (5, false), (3, true), (5, true)] {

@@ -1,4 +1,4 @@
-//! The promises of the guide's pages `jobs` and `leadership`, on every kind of node.
+//! The promises of the guide's chapter `jobs`, on every kind of node.
 
 mod cluster;
 mod consumers;

@@ -186,3 +186,10 @@ fn the_front_page_includes_both_programs_of_the_readme() {
         assert!(front_page.contains(&format!("/{name}.md")), "{name}");
     }
 }
+
+/// A doctest would need a C compiler and `make`.
+#[test]
+fn the_allocator_of_the_reference_is_that_of_the_benchmark() {
+    let shown = snippets("src/replicated.md", "rust,ignore").remove(0);
+    assert!(read("benches/etcd/typed_node.rs").contains(shown.trim()));
+}

@@ -20,6 +20,8 @@ pub(crate) struct Drain {
     began_at: AtomicU64,
     /// The last term whose token must not cover another run.
     spent: AtomicU64,
+    /// The last term that was spent for the reload of a cache.
+    reloaded: AtomicU64,
     /// The last term whose scheduled runs were told to finish.
     schedules_ended: AtomicU64,
 }
@@ -32,6 +34,7 @@ impl Drain {
             term: 0.into(),
             began_at: 0.into(),
             spent: 0.into(),
+            reloaded: 0.into(),
             schedules_ended: 0.into(),
         }
     }
@@ -61,6 +64,14 @@ impl Drain {
 
     pub(crate) fn is_spent(&self, token: Token) -> bool {
         self.spent.load(Ordering::Acquire) == token.0
+    }
+
+    pub(crate) fn note_reload(&self, token: Token) {
+        self.reloaded.store(token.0, Ordering::Release);
+    }
+
+    pub(crate) fn is_reloaded(&self, token: Token) -> bool {
+        self.reloaded.load(Ordering::Acquire) == token.0
     }
 
     /// Whether a drain may have begun under this token. Unlike a look at the state, this takes no lock.

@@ -151,3 +151,54 @@ async fn a_reload_does_not_cut_a_scheduled_run_short() {
     .await;
     assert_eq!(log.count("schedule="), 1, "{:#?}", log.lines());
 }
+
+/// Runs a job whose writes all fail for 10 s, and returns the milliseconds at which it has tried them.
+async fn refused_writes(returns_the_error: bool) -> Vec<u128> {
+    let (began, times) = (Instant::now(), RefCell::new(Vec::new()));
+    run(async |manual, cache| {
+        let job = manual.leadership().try_each(async |mut term| {
+            while term.tick(60 * SECOND).await {
+                let guard = cache.access(&term).await?;
+                times.borrow_mut().push(began.elapsed().as_millis());
+                assert!(times.borrow().len() < 100, "the job never pauses");
+                let written = guard.write_through::<()>(async { Err("read-only".into()) });
+                if let (Err(error), true) = (written.await, returns_the_error) {
+                    return Err(error);
+                }
+            }
+            Ok(())
+        });
+        let _ = timeout(10 * SECOND, job).await;
+    })
+    .await;
+    times.into_inner()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_whose_write_has_failed_keeps_its_pause_through_the_reload() {
+    let seconds = refused_writes(true).await.into_iter().map(|it| it / 1000);
+    assert_eq!(Vec::from_iter(seconds), [0, 1, 3, 7]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reloads_slow_down_while_no_write_succeeds() {
+    let times = refused_writes(false).await;
+    let quarters = Vec::from_iter(times.iter().map(|it| it / 250));
+    assert_eq!(quarters[..6], [0, 0, 0, 1, 5, 9], "{times:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reloads_do_not_wait_if_writes_succeed_between_them() {
+    let (loads, _) = run(async |_, cache| {
+        let began = Instant::now();
+        for _ in 0..10 {
+            let guard = guard(cache).await;
+            guard.write_through(async { Ok(()) }).await.unwrap();
+            guard.reload();
+        }
+        drop(guard(cache).await);
+        assert!(began.elapsed() < SECOND / 4);
+    })
+    .await;
+    assert_eq!(loads.len(), 11);
+}

@@ -13,6 +13,7 @@
 
 use std::fmt::Display;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -21,9 +22,11 @@ use tokio::sync::{mpsc, oneshot};
 use super::Raft;
 use crate::raft::history::{Checkpoint, Standing};
 use crate::raft::store::LogStore;
+use crate::runtime::flag::Flag;
 use crate::types::id::Id;
 
-/// How long the state machine may be stuck before it takes the request, and how long the whole step may last.
+/// How long the state machine may need to take the request, and how long the whole step may last. Both count from the request, because
+/// a state machine that was stuck before it, as in a slow start, may have recovered.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -35,6 +38,8 @@ pub(crate) struct SaveRequest {
     /// The commands up to this entry already have a snapshot or a checkpoint.
     pub(crate) covered: u64,
     pub(crate) is_alone: bool,
+    /// The state machine raises this flag when it begins the work.
+    pub(crate) is_taken: Arc<Flag>,
     pub(crate) reply: oneshot::Sender<Saved>,
 }
 
@@ -42,6 +47,7 @@ pub(crate) struct SaveRequest {
 pub(super) struct LastSave {
     requests: mpsc::Sender<SaveRequest>,
     began: Option<Instant>,
+    is_taken: Arc<Flag>,
     reply: Option<oneshot::Receiver<Saved>>,
     /// The node was told to stop a second time.
     pub(super) is_skipped: bool,
@@ -55,6 +61,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             relaying.last_save = Some(LastSave {
                 requests,
                 began: None,
+                is_taken: Arc::default(),
                 reply: None,
                 is_skipped: false,
             });
@@ -65,9 +72,10 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// When a stopped node gives up this step. `None`: it has not begun.
     pub(super) fn save_deadline(&self) -> Option<Instant> {
         let save = self.relaying.as_ref()?.last_save.as_ref()?;
-        Some(match (save.began?, save.requests.capacity()) {
-            (began, 0) => self.watchdog.stuck_since().unwrap_or(began) + TAKE_TIMEOUT,
-            (began, _) => began + SAVE_TIMEOUT,
+        let began = save.began?;
+        Some(match save.is_taken.is_raised() {
+            true => began + SAVE_TIMEOUT,
+            false => began + TAKE_TIMEOUT,
         })
     }
 
@@ -117,6 +125,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                 let _ = save.requests.try_send(SaveRequest {
                     covered,
                     is_alone,
+                    is_taken: Arc::clone(&save.is_taken),
                     reply,
                 });
                 (save.began, save.reply) = (Some(now), Some(answer));

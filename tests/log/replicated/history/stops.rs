@@ -1,11 +1,11 @@
 //! The digest or snapshot at a stop delays neither the handover nor, for long, the stop.
 
-use streamraft::raft::{LogStoreError, Raft};
+use streamraft::raft::{LogLimits, LogStoreError, Raft};
 use support::traces::listen;
 use tokio::time::Instant;
 use tracing::Level;
 
-use super::{Lenient, crash, order, stop};
+use super::{Lenient, Strict, crash, order, start_alone, stop};
 use crate::ms;
 use crate::node::{Group, config};
 use crate::replicated::{short_log, start, three};
@@ -68,11 +68,32 @@ async fn a_stop_succeeds_if_the_last_snapshot_fails_or_hangs() {
         let began = Instant::now();
         tokio::join!(stop(&mut group, 1), sabotage);
         assert!(began.elapsed() < ms(10_100));
+        assert_eq!(began.elapsed() >= ms(10_000), hangs);
         assert_eq!(
             (log.count(UNCHECKED), group.failures.len()),
             (1, 0),
             "{:?}",
             log.lines()
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_just_after_a_slow_start_stores_its_snapshot() {
+    for seconds in [3, 15] {
+        let mut group = Group::new(1, LogLimits::default());
+        let (orders, applying) = group.nodes.get_mut(&1).unwrap().replicate::<Lenient>();
+        for _ in 0..seconds * 10 {
+            group.run(ms(100)).await;
+        }
+        tokio::spawn(applying);
+        for amount in (0..20).rev() {
+            group.until(orders.write(amount)).await.unwrap();
+        }
+        let (log, _guard) = listen(Level::INFO);
+        let store = stop(&mut group, 1).await;
+        assert_eq!(log.count(UNCHECKED), 0, "{:?}", log.lines());
+        let strict = start_alone::<Strict>(&mut group, store);
+        assert_eq!(group.until(strict.read(Strict::count)).await, Ok(20));
     }
 }

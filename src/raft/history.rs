@@ -6,6 +6,7 @@
 //! - While it runs, the node's [`Digest`] must match the leader's [`Verdict`].
 
 mod fields;
+mod verdict;
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 #[cfg(any(test, feature = "replicated"))]
 pub(crate) use fields::Field;
 pub(crate) use fields::Fields;
+pub(super) use verdict::{Finding, Verdict};
 
 /// The hashes of a state after the entry at `index`.
 ///
@@ -96,54 +98,6 @@ impl FromStr for Mismatch {
     }
 }
 
-/// The result of the current comparison for one member. The leader sends it in the commit index of a question, a field that 0.1.14
-/// sets to 0 and ignores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Verdict(pub(super) u64);
-
-impl Default for Verdict {
-    fn default() -> Self {
-        Self::new(Finding::Pending, 0, false)
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Finding {
-    /// The leader has not judged this member yet. The hash is the leader's own.
-    Pending = 1,
-    /// The hash is that of a majority.
-    Majority = 2,
-    /// The states differ, and none has a majority. The hash is the leader's own.
-    Split = 3,
-}
-
-impl Verdict {
-    /// The leader judges nobody, because it runs 0.1.14 or its comparisons are disabled.
-    pub(super) const NEVER: Self = Self(0);
-
-    /// A member ignores a verdict against it that names a lower hash, because a leader of 0.2 counts failed digests as votes for 0.
-    pub(super) const MIN_HASH: u64 = 0b1000;
-
-    const FINDING: u64 = 0b011;
-    const BINDS: u64 = 0b100;
-    const HASH: u64 = !0b111;
-
-    /// A verdict `binds` unless new rules are waiting, whose new fields can make equal states look different.
-    pub(super) fn new(finding: Finding, hash: u64, binds: bool) -> Self {
-        let binds = if binds { Self::BINDS } else { 0 };
-        Self(hash & Self::HASH | binds | finding as u64)
-    }
-
-    pub(super) fn is(self, finding: Finding) -> bool {
-        self.0 & Self::FINDING == finding as u64
-    }
-
-    /// The hash of this digest that the verdict names, if any.
-    pub(super) fn shared_with(self, digest: &Digest) -> Option<u64> {
-        (digest.hashes()).find(|it| self.0 != 0 && (self.0 ^ it) & Self::HASH == 0)
-    }
-}
-
 /// Whether this node's state is trusted, according to past comparisons.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Standing {
@@ -177,22 +131,19 @@ impl History {
 
     /// Takes in a verdict on this node's digest. `awaits_rules`: this release has newer rules than the active ones.
     pub(super) fn judge(&mut self, digest: &Arc<Digest>, verdict: Verdict, awaits_rules: bool) {
-        let (has_majority, binds) = (
-            verdict.is(Finding::Majority),
-            verdict.0 & Verdict::BINDS != 0,
-        );
+        let (has_majority, binds) = (verdict.finding == Finding::Majority, verdict.binds);
         if has_majority && verdict.shared_with(digest).is_some() {
             self.standing = Standing::Trusted;
             // The failed digests of release 0.2 would confirm a state that has lost everything.
             if digest.complete != 0 {
                 self.advance(digest);
             }
-        } else if verdict.0 < Verdict::MIN_HASH {
+        } else if verdict.names_zero() {
             // The other members have abstained.
         } else if has_majority && binds && !awaits_rules {
             // This node serves again only when a majority agrees, so its replay needs no check. That lets it take the majority's release.
             (self.standing, self.checkpoint) = (Standing::Outvoted, None);
-        } else if (has_majority || verdict.is(Finding::Split)) && (binds || awaits_rules) {
+        } else if verdict.is_decided() && (binds || awaits_rules) {
             // Otherwise this node has the older rules, and cannot tell a wrong state from the new fields of its peers.
             self.standing = self.standing.max(Standing::Doubted);
         }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::client::Client;
 use super::feed::Feeder;
-use super::history::{Digest, Finding, History, Standing, Verdict};
+use super::history::{Digest, Finding, History, Standing};
 use super::replication::{MachineView, Replication, Survey};
 use super::session::Sessions;
 #[cfg(feature = "serde")]
@@ -205,10 +205,10 @@ impl<I: Id> Surveyor<I> {
         if let Some(digest) = machine.digest.filter(|it| self.survey.has_judged(it)) {
             let awaits_rules = machine.newest > machine.in_force;
             self.history.judge(digest, verdict, awaits_rules);
-            self.is_judged |= verdict.is(Finding::Majority) || verdict.is(Finding::Split);
+            self.is_judged |= verdict.is_decided();
         }
         // No comparison would ever clear a node that is left alone, or that was restarted under a leader that judges nobody.
-        let is_stranded = verdict == Verdict::NEVER && !self.is_judged;
+        let is_stranded = verdict.finding == Finding::Never && !self.is_judged;
         let is_alone = match log.state().voters() {
             [voter] => {
                 voter == log.election().node_id() || self.history.standing != Standing::Unconfirmed

@@ -69,6 +69,23 @@ fn an_older_comparison_a_majority_of_failed_digests_and_an_older_leader_leave_th
 }
 
 #[test]
+fn a_verdict_travels_as_the_number_that_release_0_2_reads() {
+    for (verdict, number) in [
+        (Verdict::NEVER, 0),
+        (Verdict::default(), 1),
+        (Verdict::new(Pending, 0x207, true), 0x205),
+        (Verdict::new(Majority, 0x207, false), 0x202),
+        (Verdict::new(Majority, 0, true), 6),
+        (Verdict::new(Split, u64::MAX, true), u64::MAX),
+    ] {
+        assert_eq!(
+            (verdict.encode(), Verdict::decode(number)),
+            (number, verdict)
+        );
+    }
+}
+
+#[test]
 fn a_digest_without_fields_agrees_with_one_that_shares_any_hash() {
     for (fingerprint, complete, is_reached) in [
         (0x101, OTHER, true),

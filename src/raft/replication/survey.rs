@@ -142,7 +142,7 @@ impl<I: Id> Survey<I> {
                         ..log.header()
                     },
                 ));
-                (self.compared, self.verdict) = (index, Verdict(question.commit));
+                (self.compared, self.verdict) = (index, Verdict::decode(question.commit));
                 let part = Topic::Question
                     .find(message)
                     .and_then(|it| it.1.entries().next());
@@ -272,7 +272,7 @@ impl<I: Id> Leading<I> {
             .filter(|id| *id != log.election.node_id())
             .collect();
         let ask = |id: &I| {
-            let verdict = self.comparison.verdict_for(id).0;
+            let verdict = self.comparison.verdict_for(id).encode();
             let judged = self
                 .comparison
                 .hash_of(id)

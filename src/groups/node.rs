@@ -17,6 +17,7 @@ use super::{Elections, Output};
 use crate::config::{Config, ConfigError};
 use crate::diagnostics::outage_log::OutageLog;
 use crate::leadership::{Leadership, port::Port, reports::Kind};
+use crate::node::phase::Phase;
 use crate::node::sink_state::{log_end_of_input, log_rejected};
 use crate::node::stop_on::StopOn;
 use crate::runtime::clock::{self, Alarm, now, seeded};
@@ -80,9 +81,7 @@ pub struct Groups<K, I = NodeId> {
     /// The group whose state was emitted last, until the owner polls again.
     unconfirmed: Option<K>,
     leaderless: Leaderless<K>,
-    was_polled: bool,
-    /// The stream has returned `None`.
-    has_ended: bool,
+    phase: Phase,
 }
 
 /// An input, with the key of its group.
@@ -102,8 +101,7 @@ impl<K: Id, I: Id> Groups<K, I> {
             poll_ports_at: None,
             unconfirmed: None,
             leaderless: Leaderless::new(OutageLog::new(config)),
-            was_polled: false,
-            has_ended: false,
+            phase: Phase::Unpolled,
         })
     }
 
@@ -166,7 +164,7 @@ impl<K: Id, I: Id> Groups<K, I> {
             port
         });
         let view = port.open(Kind::Group(Arc::clone(&self.must_end)), &state);
-        if self.has_ended {
+        if self.phase == Phase::Ended {
             port.report_stop(&state);
         }
         port.set_extension(self.elections.lease_extension(key));
@@ -281,8 +279,8 @@ impl<K: Id, I: Id> Groups<K, I> {
     }
 
     fn put(&mut self, key: &K, input: Inbound<I>) -> Result<(), Error> {
-        if !self.was_polled && matches!(input, Inbound::FromSelf(Command::ForceNodes(_))) {
-            self.elections.start_listening(now());
+        if matches!(input, Inbound::FromSelf(Command::ForceNodes(_))) {
+            (self.phase).before_command(|now| self.elections.start_listening(now));
         }
         let result = self.elections.handle(now(), key, input);
         self.on_input();
@@ -348,12 +346,9 @@ impl<K: Id, I: Id> Stream for Groups<K, I> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
-        if this.has_ended {
+        let start_listening = |now| this.elections.start_listening(now);
+        if !this.phase.on_poll(start_listening) {
             return Poll::Ready(None);
-        }
-        if !this.was_polled {
-            this.was_polled = true;
-            this.elections.start_listening(now());
         }
         this.alarm.register(cx);
         this.confirm_output();
@@ -379,7 +374,7 @@ impl<K: Id, I: Id> Stream for Groups<K, I> {
                 return Poll::Ready(Some(output));
             }
             if this.elections.is_stopped() {
-                this.has_ended = true;
+                this.phase = Phase::Ended;
                 // Nobody needs to be woken any more.
                 this.alarm = Alarm::default();
                 this.update_views();
@@ -405,7 +400,7 @@ impl<K: Id, I: Id> Stream for Groups<K, I> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (0, self.has_ended.then_some(0))
+        (0, self.is_terminated().then_some(0))
     }
 }
 
@@ -448,7 +443,7 @@ impl<K: Id, I: Id> Node for Groups<K, I> {
 impl<K: Id, I: Id> FusedStream for Groups<K, I> {
     /// Returns `true` only after the stream has returned `None`.
     fn is_terminated(&self) -> bool {
-        self.has_ended
+        self.phase == Phase::Ended
     }
 }
 
@@ -506,7 +501,7 @@ impl<K: Id, I: Id> fmt::Debug for Groups<K, I> {
         f.debug_struct("Groups")
             .field("node_id", self.node_id())
             .field("groups", &self.len())
-            .field("has_ended", &self.has_ended)
+            .field("has_ended", &self.is_terminated())
             .finish_non_exhaustive()
     }
 }

@@ -1,11 +1,13 @@
 //! `new_cluster` skips the first wait of a service with a register, and no later one.
 
 use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use streamraft::{Replica, ReplicaConfig};
+use streamraft::register::Versioned;
+use streamraft::{Register, Replica, ReplicaConfig};
 use support::store::Store;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -125,4 +127,46 @@ async fn a_bare_node_skips_the_wait_unless_its_name_is_doubtful() {
         }
         assert_eq!(store.with(|it| it.value.is_some()), leads);
     }
+}
+
+/// A register whose value is deleted just after its first read.
+struct DeletedAfterRead(Store, AtomicBool);
+
+impl Register for DeletedAfterRead {
+    type Error = <Store as Register>::Error;
+
+    async fn read(&self) -> Result<Option<Versioned>, Self::Error> {
+        let found = self.0.read().await;
+        if !self.1.swap(true, Relaxed) {
+            self.0.with(|it| it.value = None);
+        }
+        found
+    }
+
+    async fn swap(
+        &self,
+        before: Option<String>,
+        value: Vec<u8>,
+    ) -> Result<Option<String>, Self::Error> {
+        self.0.swap(before, value).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_that_disappears_after_the_first_read_counts_as_deleted() {
+    let store = Store::default();
+    let in_code = ReplicaConfig::named("my shop").address("127.0.0.1");
+    time_to_lead(Replica::with_register(&in_code, store.clone()).unwrap()).await;
+
+    // In a variable, this name is doubtful, so the replica may only join a service that exists.
+    let config = ReplicaConfig::from_variables("X", |variable| match variable {
+        "X_CLUSTER" => Some("my shop".to_owned()),
+        "X_REGISTER" => Some("own".to_owned()),
+        "X_ADDRESS" => Some("127.0.0.1".to_owned()),
+        _ => None,
+    });
+    let register = DeletedAfterRead(store, AtomicBool::new(false));
+    let replica = Replica::with_register(&config.unwrap(), register).unwrap();
+    let took = timeout(4 * LIFETIME, time_to_lead(replica)).await;
+    assert!(took.expect("the replica leads") >= LIFETIME);
 }

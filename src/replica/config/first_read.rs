@@ -10,6 +10,15 @@ use crate::register::probe::BoxError;
 use crate::register::{Opened, Register, read_shared};
 use crate::register_election::{Record, ReplicaId};
 
+/// The part of a replica that makes its [first read](ReplicaConfig::first_read).
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum FirstRead {
+    /// The node makes it before its first operation.
+    ByNode,
+    /// The startup makes it before the final node exists, so that a refusal can end the replica.
+    ByStartup,
+}
+
 /// What a register says about a service.
 #[derive(PartialEq)]
 enum Found {

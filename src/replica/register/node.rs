@@ -21,11 +21,13 @@ use super::client::Client;
 use super::exit_proof::ExitWatch;
 use crate::leadership::{Leadership, port::Port};
 use crate::node::contract::Node;
+use crate::node::phase::Phase;
 use crate::node::sink_state::{SinkState, log_rejected};
 use crate::node::stop_on::StopOn;
 use crate::register::Register;
 use crate::register_election::shares::MAX_SHARES;
 use crate::register_election::{Election, Input, ReplicaId, Settings};
+use crate::replica::config::first_read::FirstRead;
 use crate::replica::config::{invalid_setting, tidy};
 use crate::replica::schedule::ClockLink;
 use crate::replica::shares::ShareViews;
@@ -134,8 +136,7 @@ pub struct RegisterNode {
     log: NodeLog,
     sink: SinkState,
     alarm: Alarm,
-    has_started: bool,
-    has_ended: bool,
+    phase: Phase,
 }
 
 impl RegisterNode {
@@ -146,6 +147,7 @@ impl RegisterNode {
         register: R,
         server: Option<String>,
         is_trial: bool,
+        first_read: FirstRead,
     ) -> Result<Self, ReplicaError> {
         let mut settings = Settings {
             drain_timeout: config.drain_timeout,
@@ -192,9 +194,10 @@ impl RegisterNode {
             // The guide allows a save a quarter of the drain timeout. A brief outage must not reach the notice, even with a short lifetime.
             outage: (config.drain_timeout / 4).min(lifetime / 6),
         });
+        let is_unapplied = first_read == FirstRead::ByNode && config.needs_first_read();
         Ok(Self {
             client: Client::new(
-                config,
+                is_unapplied.then(|| config.clone()),
                 name,
                 me.clone(),
                 &Settings {
@@ -228,8 +231,7 @@ impl RegisterNode {
             log,
             sink: SinkState::default(),
             alarm: Alarm::default(),
-            has_started: false,
-            has_ended: false,
+            phase: Phase::Unpolled,
         })
     }
 
@@ -296,7 +298,7 @@ impl RegisterNode {
                  share"
             )));
         }
-        if self.shares.is_none() && !self.has_started {
+        if self.shares.is_none() && self.phase == Phase::Unpolled {
             self.settings = divided;
             self.election.set_shares(count);
             let (me, jobs) = (self.me.id.clone(), self.leadership.jobs());
@@ -349,7 +351,7 @@ impl RegisterNode {
     /// finish, hands over, and ends the stream. A second call skips the wait.
     pub fn stop(&mut self) {
         self.sink.on_stop();
-        if !self.has_ended {
+        if !self.is_terminated() {
             self.handle(Input::Stop);
         }
     }
@@ -390,7 +392,7 @@ impl Stream for RegisterNode {
 impl FusedStream for RegisterNode {
     /// Returns `true` once the stream has returned `None`.
     fn is_terminated(&self) -> bool {
-        self.has_ended
+        self.phase == Phase::Ended
     }
 }
 
@@ -431,14 +433,14 @@ impl Sink<Inbound<ReplicaId, RegisterMessage>> for RegisterNode {
     type Error = Error;
 
     fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        Poll::Ready((!self.has_ended).then_some(()).ok_or(Error::Stopped))
+        Poll::Ready((!self.is_terminated()).then_some(()).ok_or(Error::Stopped))
     }
 
     fn start_send(
         mut self: Pin<&mut Self>,
         input: Inbound<ReplicaId, RegisterMessage>,
     ) -> Result<(), Error> {
-        if self.has_ended {
+        if self.is_terminated() {
             return Err(Error::Stopped);
         }
         match input {

@@ -8,6 +8,7 @@ use super::{RegisterMessage, RegisterNode};
 use crate::register::{Opened, Register};
 use crate::register_election::ReplicaId;
 use crate::replica::address::Advertised;
+use crate::replica::config::first_read::FirstRead;
 use crate::replica::config::invalid_setting;
 use crate::replica::{ReplicaConfig, ReplicaError, address, service};
 use crate::runtime::clock::seed;
@@ -50,6 +51,7 @@ impl RegisterNode {
             register,
             server,
             is_trial,
+            FirstRead::ByNode,
         )
     }
 
@@ -75,7 +77,13 @@ impl RegisterNode {
             invalid_setting(config.name("address"), problem)
         })?;
         let server = describe_servers(&register);
-        plan.build(config.service_name(), host, register, server)
+        plan.build(
+            config.service_name(),
+            host,
+            register,
+            server,
+            FirstRead::ByNode,
+        )
     }
 }
 
@@ -137,6 +145,7 @@ impl Plan {
         host: &str,
         register: R,
         server: Option<String>,
+        first_read: FirstRead,
     ) -> Result<Parts, ReplicaError> {
         let config = &self.config;
         let me = ReplicaId {
@@ -156,7 +165,15 @@ impl Plan {
             let service = config.service_name().to_owned();
             mesh = mesh.tls_named(tls, move |_| service.clone());
         }
-        let node = RegisterNode::from_parts(config, name, me, register, server, self.is_trial)?;
+        let node = RegisterNode::from_parts(
+            config,
+            name,
+            me,
+            register,
+            server,
+            self.is_trial,
+            first_read,
+        )?;
         Ok((node, mesh.carrying().build()?))
     }
 }

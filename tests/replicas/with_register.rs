@@ -57,7 +57,7 @@ async fn a_record_keeps_its_form_and_what_a_newer_release_has_added() {
     };
     // The first releases wrote no checksum, no salt, no words and no place.
     let mut expected = names(&before);
-    expected.extend(["admits", "check", "salt", "words"].map(String::from));
+    expected.extend(["check", "salt", "words"].map(String::from));
     expected.extend(cfg!(target_os = "linux").then(|| "place".to_owned()));
     expected.sort();
     assert_eq!(names(&after), expected);

@@ -123,7 +123,7 @@ async fn a_bare_node_skips_the_wait_unless_its_name_is_doubtful() {
         let leadership = node.leadership();
         tokio::select! {
             _ = futures::StreamExt::count(node) => panic!("the node has ended"),
-            elected = tokio::time::timeout(5 * SECOND, leadership.elected()) => assert_eq!(elected.is_ok(), leads),
+            elected = timeout(5 * SECOND, leadership.elected()) => assert_eq!(elected.is_ok(), leads),
         }
         assert_eq!(store.with(|it| it.value.is_some()), leads);
     }

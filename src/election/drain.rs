@@ -14,6 +14,8 @@ pub(super) enum Then {
     /// Hands over to the node that the state names. If it names none, this leader is elected again.
     Transfer,
     Resign,
+    /// Stops if the owner finishes. If the drain is cut short, the leader only resigns, and its owner stops the node later.
+    Leave,
     Stop,
 }
 
@@ -46,6 +48,20 @@ impl<I: Id> Election<I> {
         true
     }
 
+    /// Starts the drain of a stop, for an owner that takes requests meanwhile. Returns `false` if this node cannot drain.
+    ///
+    /// If the drain times out or loses its lease, the node hands over as it does after a `Stop`, but keeps running as a follower.
+    /// Otherwise the owner could never learn the outcome of the requests that it has just accepted.
+    #[doc(hidden)]
+    pub fn drain_before_stop(&mut self, now: Instant) -> bool {
+        self.drain_first(self.timestamp(now), Then::Leave)
+    }
+
+    /// Whether the drain of [`drain_before_stop`](Self::drain_before_stop) is running.
+    pub(crate) fn drains_before_stop(&self) -> bool {
+        matches!(&self.role, Role::Leader(lead) if lead.drain == Some(Then::Leave))
+    }
+
     /// When a stopping leader gives up its drain and hands over, unless its lease is renewed by then.
     ///
     /// A leader whose input has ended gets no more renewals. If it drained until it lost the quorum, it would exit without naming a
@@ -54,7 +70,7 @@ impl<I: Id> Election<I> {
         let Role::Leader(lead) = &self.role else {
             return None;
         };
-        if lead.drain != Some(Then::Stop) || self.is_alone() {
+        if lead.drain < Some(Then::Leave) || self.is_alone() {
             return None;
         }
         let renewed_at = lead.last_quorum_contact();
@@ -130,6 +146,9 @@ impl<I: Id> Election<I> {
     #[cold]
     pub(crate) fn end_drain(&mut self, now: Instant) {
         let now = self.timestamp(now);
+        if self.drains_before_stop() {
+            self.drain_first(now, Then::Stop);
+        }
         self.check_quorum(now);
         self.on_drained(now);
     }
@@ -171,6 +190,7 @@ impl<I: Id> Election<I> {
                 }
             }
             Then::Resign => self.resign(now),
+            Then::Leave => self.step_aside(now, true),
             Then::Stop => self.shut_down(now),
         }
     }

@@ -52,6 +52,8 @@ pub(crate) struct Bounds {
     pub(crate) forgetful: bool,
     /// A leader waits for its work before it hands over, and that work never finishes.
     pub(crate) drains: bool,
+    /// A leader that is told to stop keeps running after its drain, as it does to answer the requests of a replicated state.
+    pub(crate) lingers: bool,
     /// The events that must occur in the run.
     pub(crate) sights: Vec<Sight>,
 }
@@ -80,6 +82,7 @@ impl Bounds {
             orders: Vec::new(),
             forgetful: false,
             drains: false,
+            lingers: false,
             sights: vec![Sight::Leader],
         }
     }

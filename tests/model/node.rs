@@ -249,6 +249,11 @@ impl Core for Body {
                     taken.expect("a node that runs takes every report");
                 }
             }
+            Input::Order(_, Command::Stop) if bounds.lingers => {
+                if !body.election.drain_before_stop(body.now) {
+                    body.election.stop(body.now);
+                }
+            }
             // A refused command changes nothing.
             Input::Order(_, order) => {
                 let _ = body

@@ -135,7 +135,7 @@ fn the_model_detects_a_disk_that_loses_a_vote() {
 /// The drain outlasts the search, so the leader hands over only because its lease is not renewed.
 #[test]
 fn a_stopping_leader_safely_hands_over_at_the_end_of_its_lease() {
-    check(Bounds {
+    let unrenewed = || Bounds {
         name: "transfer-unrenewed",
         leases: [2; MOST_NODES],
         drift: Drift::Bounded(3),
@@ -146,5 +146,11 @@ fn a_stopping_leader_safely_hands_over_at_the_end_of_its_lease() {
         orders: vec![vec![Command::Stop]],
         sights: vec![Sight::LaterLeader],
         ..small()
+    };
+    check(unrenewed());
+    check(Bounds {
+        name: "transfer-lingering",
+        lingers: true,
+        ..unrenewed()
     });
 }

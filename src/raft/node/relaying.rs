@@ -34,6 +34,8 @@ pub(super) struct Relaying<I> {
     pub(super) before_failure: Option<SavedCommit>,
     /// The node was told to stop, and the election does not know it yet.
     is_stop_deferred: bool,
+    /// That stop has begun with a drain, so the job gets no second one.
+    has_begun_drain: bool,
     /// A new cluster holds proposals back until its members have agreed on the rules.
     is_holding: bool,
     /// The node has a state but no cluster yet.
@@ -75,6 +77,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             last_save: None,
             before_failure: None,
             is_stop_deferred: false,
+            has_begun_drain: false,
             is_holding: false,
             is_restored: !is_founded && self.core.snapshot().is_some(),
         }));
@@ -153,10 +156,16 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         (relaying.relay).record_activity(now, &self.core, applied, is_holding, unflushed_since);
         relaying.relay.update_clearance(now, &self.core, standing);
         relaying.relay.end_requests_if_removed(&self.core, cx);
-        if relaying.is_stop_deferred && relaying.relay.close(now, &mut self.core) {
+        if relaying.is_stop_deferred
+            && !self.core.election().drains_before_stop()
+            && relaying.relay.close(now, &mut self.core)
+        {
             relaying.is_stop_deferred = false;
-            // Only a stopped node returns an error.
-            let _ = self.core.command(now, Command::Stop);
+            // A node that was elected again would wait for the same job once more, and a second stop skips that.
+            for _ in 0..=u8::from(relaying.has_begun_drain) {
+                // Only a stopped node returns an error.
+                let _ = self.core.command(now, Command::Stop);
+            }
             self.alarm.wake();
         }
         if !self.sink.is_open() {
@@ -175,7 +184,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     /// Returns whether a stop must wait for the relay. A job that may drain keeps the relay open, because it may still write.
     pub(super) fn defers_stop(&mut self, now: Instant) -> bool {
-        let may_drain = self.is_working() && !self.core.election().drain_timeout().is_zero();
+        let is_working = self.is_working();
         let Some(relaying) = &mut self.relaying else {
             return false;
         };
@@ -187,9 +196,18 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             let _ = self.core.command(now, Command::Stop);
             return false;
         }
-        relaying.is_stop_deferred =
-            self.sink.is_open() && !may_drain && !relaying.relay.close(now, &mut self.core);
+        if self.sink.is_open() {
+            relaying.has_begun_drain = is_working && self.core.drain_before_stop(now);
+            relaying.is_stop_deferred =
+                relaying.has_begun_drain || !relaying.relay.close(now, &mut self.core);
+        }
         relaying.is_stop_deferred
+    }
+
+    /// Whether a stopping node's drain is over. If it is elected again to answer its last requests, it must not restart its job.
+    pub(super) fn has_drained(&self) -> bool {
+        self.relaying.as_ref().is_some_and(|it| it.has_begun_drain)
+            && !self.core.election().drains_before_stop()
     }
 
     /// Returns whether a leader whose job has finished must still wait for the relay before it stops.

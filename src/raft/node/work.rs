@@ -220,7 +220,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.applied.poll_wakes(cx);
         self.pending.answer(&mut self.core, &self.applied);
         self.relay_reads(now, cx);
-        let ready_term = match self.is_refusing() || self.is_outvoted() {
+        let ready_term = match self.is_refusing() || self.is_outvoted() || self.has_drained() {
             true => 0,
             false => self.pending.ready_term.unwrap_or(u64::MAX),
         };

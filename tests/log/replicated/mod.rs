@@ -13,6 +13,7 @@ mod copies;
 mod crowds;
 #[cfg(unix)] // Windows locks the files of an open log
 mod deleted_files;
+mod drains;
 mod fenced;
 mod forwarding;
 mod founding;

@@ -1,5 +1,6 @@
 //! What callers and operators see while a voter that may not lead passes on its log.
 
+use streamraft::ReplicaConfig;
 use streamraft::raft::{LogLimits, Raft};
 use support::folder::Folder;
 use support::traces::listen;
@@ -7,7 +8,7 @@ use support::until_async;
 use tracing::Level;
 
 use super::clients::{client, serving};
-use super::nodes::{CLIENT_SECRET, PATIENCE, Running, cluster, stop_all};
+use super::nodes::{CLIENT_SECRET, PATIENCE, PEERS_SECRET, Running, cluster, stop_all};
 use super::{Bank, deposit, restart, start};
 use crate::ms;
 use crate::node::{Group, Troubled, config};
@@ -83,7 +84,7 @@ async fn a_cluster_is_recovered_from_a_survivor_that_may_not_lead() {
         return;
     }
     let (folder, (log, _guard)) = (Folder::new(), listen(Level::WARN));
-    let ([a, b, c], _ports) = cluster(&folder);
+    let ([a, b, c], ports) = cluster(&folder);
     let c = c.can_lead(false);
     let [first, second, survivor] = [&a, &b, &c].map(Running::start);
     assert_eq!(survivor.bank.write(deposit(7)).await, Ok(7));
@@ -106,15 +107,21 @@ async fn a_cluster_is_recovered_from_a_survivor_that_may_not_lead() {
         .unwrap();
     survivor.stop().await;
 
-    // A recovery waits while the silent nodes could be a majority.
-    let second = Running::start(&b.can_lead(false));
+    // A recovery waits while the listed nodes that are silent could be a majority, so a new node replaces the lost ones.
+    let peers = [("c", &ports[2]), ("d", &ports[0])];
+    let peers = peers.map(|(id, port)| format!("{id}={}", port.address()));
+    let config = ReplicaConfig::new("bank", peers, &*folder).peers_secret(PEERS_SECRET);
+    let c = config.clone().id("c").can_lead(false);
     let survivor = Running::start(&c.recover_from(position));
     until_async(PATIENCE, async || log.count("this node is standing in") > 0).await;
     log.take();
-    // That advice would be logged after 5 s.
-    tokio::time::sleep(ms(7_000)).await;
+    // A node that counted this time as an outage would log its position before this line.
+    until_async(PATIENCE, async || {
+        log.count("this node is the only voter") > 0
+    })
+    .await;
     assert_eq!(log.count(prefix), 0, "no advice to recover again");
-    let first = Running::start(&a);
-    assert_eq!(first.bank.write(deposit(1)).await, Ok(8));
-    stop_all([first, second, survivor]).await;
+    let new = Running::start(&config.id("d"));
+    assert_eq!(new.bank.write(deposit(1)).await, Ok(8));
+    stop_all([new, survivor]).await;
 }

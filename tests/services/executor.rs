@@ -94,6 +94,10 @@ impl Executor {
         !self.state.borrow().dead.contains(&process)
     }
 
+    pub(crate) fn is_frozen(&self, process: Pid) -> bool {
+        self.state.borrow().frozen.contains(&process)
+    }
+
     pub(crate) fn finish(&self) {
         self.state.borrow_mut().is_finished = true;
     }
@@ -141,7 +145,7 @@ impl Executor {
         if process.is_some_and(|it| !self.is_alive(it)) {
             return process;
         }
-        let is_frozen = process.is_some_and(|it| self.state.borrow().frozen.contains(&it));
+        let is_frozen = process.is_some_and(|it| self.is_frozen(it));
         let mut cx = Context::from_waker(&task.waker);
         if is_frozen || task.future.as_mut().poll(&mut cx).is_pending() {
             self.state.borrow_mut().tasks.insert(number, task);

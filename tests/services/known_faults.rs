@@ -1,4 +1,4 @@
-//! The faults of the library that are known and not fixed. Unlike an allowance, an entry is counted, and must go once its plan passes.
+//! The faults of the library that are known and not fixed. Unlike an allowance, an entry is counted, and must go once its seed passes.
 
 use crate::allowances::Judge;
 use crate::plan::{Event, Plan, Work};
@@ -11,6 +11,8 @@ pub(crate) struct KnownFault {
     pub(crate) situation: &'static str,
     /// A seed whose [plan](Plan::random) shows the fault.
     pub(crate) seed: u64,
+    /// The seed of the world's random delays in that plan. A fault that is a race shows only under some of them.
+    delays: u64,
     /// The type keeps faults of safety off the list.
     rule: Quality,
     /// When a run is in the situation. A violation matches only if one of these spans contains its whole excess.
@@ -21,36 +23,42 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
         situation: "a request that hangs behind a register's only lock delays a handover for up to 15 s after the outage, instead of 8 s",
         seed: 101_565_267,
+        delays: 101_565_267,
         rule: Quality::StuckHandover,
         times: hangs_behind_one_lock,
     },
     KnownFault {
         situation: "a renewal that hangs at the end of a drain pauses the job until its timeout, although the handover then succeeds",
         seed: 3_105_043,
+        delays: 3_105_043,
         rule: Quality::PausedLeader,
         times: hangs_after_drain,
     },
     KnownFault {
         situation: "an unfit leader warns that no replica is fit, while the fit ones have not yet recovered from an outage of the register",
         seed: 500_000_017,
+        delays: 500_000_030,
         rule: Quality::OverlookedFitReplica,
         times: outages_after_recovery_of_leader,
     },
     KnownFault {
         situation: "a leader whose successor is late on a slow register tries to lead again, which pauses a share for about a second longer",
         seed: 62_486_093,
+        delays: 62_486_093,
         rule: Quality::PausedShare,
         times: handovers_on_slow_register,
     },
     KnownFault {
         situation: "with one write per second, a new leader cannot remove its stopped predecessor from the standbys before its lease ends",
         seed: 53_446_146,
+        delays: 53_446_146,
         rule: Quality::EarlyCut,
         times: waits_for_second_write,
     },
     KnownFault {
         situation: "a stopping leader whose scheduled run has taken almost 10 s blames the register's rate limit for the whole wait",
         seed: 53_447_544,
+        delays: 53_447_544,
         rule: Quality::NeedlessWarning,
         times: tenth_seconds_of_stops,
     },
@@ -148,13 +156,12 @@ impl KnownFault {
 
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
-fn the_plan_of_each_known_fault_shows_that_fault_and_no_other() {
+fn the_seed_of_each_known_fault_shows_that_fault_and_no_other() {
     for fault in KNOWN_FAULTS {
         let seed = fault.seed;
-        // A change of the library can shift the world's random delays, and a fault that is a race then needs other ones.
-        let shows_fault = |delays| {
+        let shows_fault = |delays: &u64| {
             let plan = Plan {
-                seed: delays,
+                seed: *delays,
                 ..Plan::random(seed)
             };
             let ledger = World::run(plan.clone());
@@ -163,8 +170,9 @@ fn the_plan_of_each_known_fault_shows_that_fault_and_no_other() {
             tally.matches_of(fault) == 1
         };
         assert!(
-            (seed..seed + 30).any(shows_fault),
-            "the plan of seed {seed} no longer shows its fault: remove the entry if the fault is fixed, or choose another seed"
+            shows_fault(&fault.delays),
+            "seed {seed} no longer shows its fault: remove the entry if the fault is fixed, or pin other delays, such as {:?}",
+            (seed..seed + 30).find(shows_fault)
         );
     }
 }

@@ -3,11 +3,17 @@
 //!
 //! A run of `script` has a period of random faults, and then a stable period with a rolling restart, in which every accepted request
 //! must succeed. A run of `rollouts` deploys good and bad releases. A single `STREAMRAFT_SEED` prints the faults and the logs of the nodes.
+//!
+//! Remote watchers and operators need the sockets, files and threads of a `Replicated`. So a run of `operators` has the same callers, job
+//! and faults on real `machines` and real time, and does not replay exactly.
 
 mod callers;
 mod jobs;
+mod machines;
 mod network;
+mod operators;
 mod order;
+mod process;
 mod releases;
 mod rollouts;
 mod script;
@@ -15,6 +21,7 @@ mod state;
 #[path = "../log/node/troubled.rs"]
 #[expect(dead_code, reason = "`tests/log` uses the rest")]
 mod troubled;
+mod watchers;
 mod world;
 
 use std::rc::Rc;
@@ -23,7 +30,7 @@ use std::time::Duration;
 use support::cores::on_all_cores;
 use support::seeds::{number, seeds};
 
-use world::{Event, Events, World};
+use world::{Event, Events, Hosts, World};
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -42,7 +49,8 @@ where
             *sum.entry(*event).or_default() += count;
         }
     };
-    let events = on_all_cores(few, |seed| World::run(seed, script).events, add);
+    let run = |seed| World::run(seed, Hosts::Simulated, script).events;
+    let events = on_all_cores(few, run, add);
     println!("evidence | {what} | {events:?}");
     if number("STREAMRAFT_SEED").is_some()
         || number("STREAMRAFT_SEEDS").is_none_or(|it| it < COVERING)
@@ -78,8 +86,21 @@ fn rollouts_stop_every_bad_release_and_no_good_one() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn operators_and_remote_watchers_are_told_the_truth() {
+    if !support::program::in_own_process(1_024) {
+        return;
+    }
+    for seed in seeds(1) {
+        let events = World::run(seed, Hosts::Real, operators::run).events;
+        println!("evidence | operators of typed state | {events:?}");
+    }
+}
+
+#[test]
 fn a_seed_replays_exactly() {
     for seed in seeds(1) {
-        assert_eq!(World::run(seed, script::run), World::run(seed, script::run));
+        let run = || World::run(seed, Hosts::Simulated, script::run);
+        assert_eq!(run(), run());
     }
 }

@@ -9,9 +9,10 @@ use tokio::time::{sleep, timeout};
 
 use super::ms;
 use super::order::Began;
+use super::process::Process;
 use super::releases::Handle;
 use super::state::Write;
-use super::world::{Event, Phase, Process, World};
+use super::world::{Event, Phase, World};
 use crate::linear::book::Key;
 use crate::linear::history::{Op, Register, Ret, Value};
 

@@ -4,18 +4,16 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use futures::StreamExt;
-use streamraft::Term;
 use streamraft::replicated::RequestError;
+use streamraft::{Id, Leadership, Term};
 use tokio::time::sleep;
 
 use super::ms;
+use super::process::Process;
 use super::releases::Handle;
 use super::state::Write;
-use super::world::{Event, Phase, Process, World};
+use super::world::{Event, Phase, World};
 use crate::linear::history::Value;
-
-/// For how many milliseconds a job can be stuck.
-pub(super) const MAX_PAUSE: u64 = 800;
 
 thread_local! {
     /// Identifies the last write of any job. These values lie far above those of the callers.
@@ -23,8 +21,8 @@ thread_local! {
 }
 
 /// Runs the job of one process, in one of the forms whose writes are bound.
-pub(super) async fn run(world: Rc<World>, process: Rc<Process>) {
-    let (view, handle) = (&process.leadership, &process.handle);
+pub(super) async fn run<I: Id>(world: Rc<World>, process: Rc<Process>, view: Leadership<I>) {
+    let handle = &process.handle;
     let spawn = |handle: Handle, term| {
         let (own, process) = (Rc::clone(&world), Rc::clone(&process));
         let pid = process.pids[0];
@@ -47,15 +45,14 @@ pub(super) async fn run(world: Rc<World>, process: Rc<Process>) {
 }
 
 /// Works until the term ends, or until the first error, after which the last number is uncertain.
-async fn bill(world: &World, process: &Process, handle: &Handle, mut term: Term<u64>) {
+async fn bill<I: Id>(world: &World, process: &Process, handle: &Handle, mut term: Term<I>) {
     while term.tick(world.job_interval.get()).await {
         let Ok(last) = handle.read(|state| state.invoice).await else {
             return;
         };
-        // The longer pause outlasts a failover. It is a fault, because it also exceeds the drain timeout, after which a stopping leader
-        // answers no more requests: see the guide's known limits.
-        let is_stuck = world.chance(50) && world.phase.get() == Phase::Faults;
-        sleep(ms(world.up_to(if is_stuck { MAX_PAUSE } else { 5 }))).await;
+        let is_stuck = world.chance(50) && world.job_gets_stuck.get();
+        // The longer pause outlasts a failover, and the drain timeout.
+        sleep(ms(world.up_to(if is_stuck { 800 } else { 5 }))).await;
         if world.phase.get() == Phase::Over {
             return;
         }

@@ -17,7 +17,7 @@ use super::world::{Event, World};
 /// A message, and the node that sends or receives it.
 pub(super) type Letter = (u64, RaftMessage<u64>);
 
-pub(super) type Inbox = UnboundedSender<Result<Letter, Infallible>>;
+type Inbox = UnboundedSender<Result<Letter, Infallible>>;
 
 /// The longest delay in milliseconds. A message can outlive its term, and the processes of its sender and its receiver.
 pub(super) const MAX_DELAY: u64 = 1_500;
@@ -30,6 +30,8 @@ pub(super) struct Network {
     pub(super) noise: Cell<u16>,
     /// The sender and the receiver of each link that is cut, once for each partition that cuts it.
     pub(super) cuts: RefCell<Vec<(u64, u64)>>,
+    /// The inbox of each node's last process.
+    pub(super) inboxes: RefCell<HashMap<u64, Inbox>>,
     forwarded_writes: RefCell<HashSet<Bytes>>,
     forwarded_reads: RefCell<HashSet<u64>>,
     /// For each node, term and write that was forwarded to that node in that term, the lowest index at which the node has sent it out.
@@ -66,7 +68,7 @@ pub(super) async fn carry(world: Rc<World>, from: u64, mut sent: UnboundedReceiv
                 sleep(ms(delay)).await;
                 note_forwarded(&own, to, &message);
                 // The receiver may be down.
-                let _ = own.process(to).inbox.unbounded_send(Ok((from, message)));
+                let _ = own.network.inboxes.borrow()[&to].unbounded_send(Ok((from, message)));
             });
         }
     }

@@ -34,7 +34,7 @@ tokio::task_local! {
 
 /// Each digest and snapshot begins with a call of `cheap_copy`. Unlike `panic!`, this failure prints nothing.
 pub(super) fn copy_unless_failing<T>() -> Option<T> {
-    if FAILING.with_borrow(|it| it.contains(&NODE.get())) {
+    if FAILING.with_borrow(|it| !it.is_empty() && it.contains(&NODE.get())) {
         FAILURES.set(FAILURES.get() + 1);
         resume_unwind(Box::new(()));
     }
@@ -173,7 +173,7 @@ impl Handle {
         any!(self, |it, wrap, _| wrap(it.with_timeout(timeout)))
     }
 
-    pub(super) fn during(&self, term: &Term<u64>) -> Self {
+    pub(super) fn during<I>(&self, term: &Term<I>) -> Self {
         any!(self, |it, wrap, _| wrap(it.during(term)))
     }
 

@@ -30,6 +30,7 @@ pub(super) async fn run(world: Rc<World>) {
     world.network.noise.set(0);
     // Rollouts take minutes of virtual time, so the load is light.
     world.job_interval.set(ms(300));
+    world.job_gets_stuck.set(false);
     if world.chance(750) {
         // Without further snapshots, each start replays the whole history.
         (world.disks.values()).for_each(|it| it.borrow_mut().room_left = None);
@@ -201,7 +202,7 @@ async fn check_service(world: &World) {
             matches!(result, Err(RequestError::Invalid(_))),
             "{result:?}"
         );
-        world.count(match canary.leadership.is_leader() {
+        world.count(match canary.leadership.token().is_some() {
             true => Event::CanaryLed,
             false => Event::CanaryRefused,
         });

@@ -5,16 +5,15 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::FutureExt;
+use futures::future::{join, join_all, join3};
 use streamraft::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::callers::{call, request};
-use super::jobs::MAX_PAUSE;
 use super::ms;
 use super::network::MAX_DELAY;
 use super::releases::Release;
-use super::state::APPLIED;
 use super::world::{Event, Phase, World};
 
 const CALLERS: usize = 6;
@@ -23,7 +22,7 @@ const CALLERS: usize = 6;
 const FAULTS: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fault {
+pub(super) enum Fault {
     Crash,
     /// All nodes that have no other fault crash at once.
     PowerFailure,
@@ -70,12 +69,11 @@ pub(super) async fn run(world: Rc<World>) {
         catch_up(&world).await;
         world.may_found.set(false);
         let (end, busy) = (Instant::now() + ms(FAULTS), RefCell::default());
-        join_all((0..=world.up_to(1)).map(|_| cause_faults(&world, &busy, end))).await;
+        join_all((0..=world.up_to(1)).map(|_| cause_faults(&world, ALL, &busy, end))).await;
         world.network.noise.set(0);
         sleep(ms(MAX_DELAY)).await;
         catch_up(&world).await;
         world.phase.set(Phase::Stable);
-        sleep(ms(MAX_PAUSE)).await;
         restart_one_by_one(&world).await;
         world.phase.set(Phase::Over);
     };
@@ -90,17 +88,22 @@ pub(super) async fn catch_up(world: &World) {
     for process in (1..=world.size).map(|id| world.process(id)) {
         let read = process.handle.read(|_| ()).await;
         read.unwrap_or_else(|error| panic!("node {} does not catch up: {error}", process.id));
-        while process.leadership.state().voters().len() < world.size as usize {
+        while process.leadership.voters().len() < world.size as usize {
             sleep(ms(20)).await;
         }
     }
 }
 
 /// Causes one fault after the other, on the nodes that are not `busy` with another one.
-async fn cause_faults(world: &Rc<World>, busy: &RefCell<BTreeSet<u64>>, end: Instant) {
+pub(super) async fn cause_faults(
+    world: &Rc<World>,
+    faults: &[Fault],
+    busy: &RefCell<BTreeSet<u64>>,
+    end: Instant,
+) {
     while Instant::now() < end {
         sleep(ms(1 + world.up_to(500))).await;
-        let fault = world.pick(ALL);
+        let fault = world.pick(faults);
         let leader = (world.leader()).filter(|_| fault == Fault::Transfer || world.chance(500));
         let mut ids = match fault {
             // With another fault, some node would keep its disk, and take the other disks for lost.
@@ -141,8 +144,8 @@ async fn cause(world: &Rc<World>, fault: Fault, id: u64, duration: Duration) {
             world.start_with(id, [id], Release::Old);
             sleep(duration).await;
             for other in (1..=world.size).filter(|it| *it != id) {
-                let state = world.process(other).leadership.state();
-                assert_ne!(state.target(), [id], "node {id} has evicted the majority");
+                let target = world.process(other).leadership.target();
+                assert_ne!(target, [id], "node {id} has evicted the majority");
             }
             crash(world, id);
             world.start(id);
@@ -229,7 +232,7 @@ fn links_to_cut(world: &World, fault: Fault, id: u64) -> Vec<(u64, u64)> {
     links
 }
 
-/// Stops the leader and a random node in turn, each just after it has accepted some requests.
+/// Stops the leader and a random node in turn, each just after it has accepted some requests. More arrive while its job drains.
 async fn restart_one_by_one(world: &Rc<World>) {
     for id in [world.leader().unwrap_or(1), world.any_node()] {
         let process = world.process(id);
@@ -239,7 +242,13 @@ async fn restart_one_by_one(world: &Rc<World>) {
             tracing::info!(node = id, "rolling restart");
             process.stop().await;
         };
-        join(requests, stop).await;
+        let later_requests = async {
+            while process.handle.ended().now_or_never().is_none() {
+                request(world, &process, true).await;
+                sleep(ms(1)).await;
+            }
+        };
+        join3(requests, stop, later_requests).await;
         sleep(ms(1 + world.up_to(200))).await;
         world.start(id);
         catch_up(world).await;
@@ -249,7 +258,7 @@ async fn restart_one_by_one(world: &Rc<World>) {
 /// Checks that all nodes, and their streams of changes, end with the same state.
 pub(super) async fn compare(world: &World) {
     sleep(ms(500)).await;
-    let count = APPLIED.with_borrow(Vec::len) as u64;
+    let count = world.applied.lock().unwrap().len() as u64;
     let mut states = BTreeSet::new();
     for process in (1..=world.size).map(|id| world.process(id)) {
         assert_eq!(process.watched.get(), Some(count), "node {}", process.id);

@@ -2,18 +2,32 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock, Mutex};
 
 use serde::{Deserialize, Serialize};
 use stateright::semantics::SequentialSpec;
-use streamraft::replicated::StateMachine;
+use streamraft::replicated::{Queryable, StateMachine};
 
 use super::releases::copy_unless_failing;
 use crate::linear::book::Key;
 use crate::linear::history::{Op, Register, Value};
 
+/// The commands that any node of a run has applied, in order. As a part of the state, they would slow down each snapshot.
+pub(super) type Applied = Arc<Mutex<Vec<Value>>>;
+
+/// Real nodes apply commands on threads of their own, which join the newest run. Their test has the process to itself.
+static NEWEST: LazyLock<Mutex<Applied>> = LazyLock::new(Mutex::default);
+
 thread_local! {
-    /// The commands that any node of this thread's run has applied, in order. As a part of the state, they would slow down each snapshot.
-    pub(super) static APPLIED: RefCell<Vec<Value>> = const { RefCell::new(Vec::new()) };
+    static APPLIED: RefCell<Applied> = RefCell::new(Arc::clone(&NEWEST.lock().unwrap()));
+}
+
+/// Starts the list of this thread's run.
+pub(super) fn record_commands() -> Applied {
+    let applied = Applied::default();
+    APPLIED.set(Arc::clone(&applied));
+    *NEWEST.lock().unwrap() = Arc::clone(&applied);
+    applied
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -55,9 +69,12 @@ impl StateMachine for Registers {
                 (Key::MAX, Op::Put(value), value)
             }
         };
-        APPLIED.with_borrow_mut(|applied| match applied.get(self.count as usize) {
-            Some(first) => assert_eq!(*first, value, "two nodes applied different commands"),
-            None => applied.push(value),
+        APPLIED.with_borrow(|applied| {
+            let mut applied = applied.lock().unwrap();
+            match applied.get(self.count as usize) {
+                Some(first) => assert_eq!(*first, value, "two nodes applied different commands"),
+                None => applied.push(value),
+            }
         });
         let previous = self.values.get(&key).copied();
         let mut register = Register(previous);
@@ -69,5 +86,15 @@ impl StateMachine for Registers {
 
     fn cheap_copy(&self) -> Option<Self> {
         copy_unless_failing()
+    }
+}
+
+impl Queryable for Registers {
+    type Query = ();
+    /// The number of commands.
+    type Reply = u64;
+
+    fn query(&self, (): ()) -> u64 {
+        self.count
     }
 }

@@ -11,17 +11,19 @@ use futures::future::try_join;
 use streamraft::raft::{LogLimits, Raft};
 use streamraft::sim::Rng;
 use streamraft::transport::{Adapter, Both};
-use streamraft::{Command, Config, Leadership, NodeHandle, Replica};
+use streamraft::{Config, Id, Leadership, Replica};
 use support::seeds::is_repeated;
 use support::traces::listen;
 use tokio::time::Instant;
 use tracing::Level;
 
+use super::machines::Machines;
 use super::ms;
-use super::network::{self, Inbox, Network};
+use super::network::{self, Network};
 use super::order::Order;
-use super::releases::{self, Handle, Release};
-use super::state::APPLIED;
+use super::process::Process;
+use super::releases::{self, Release};
+use super::state::{Applied, record_commands};
 use super::troubled::{Trouble, Troubled};
 use super::{callers, jobs};
 use crate::executor::{Executor, Pid};
@@ -60,6 +62,14 @@ pub(super) enum Event {
     DigestFailed,
     NewDisk,
     Rollback,
+    Backup,
+    BackupFailed,
+    RemoteChange,
+    RemoteWatcherFailed,
+    Status,
+    StatusWithSilentNode,
+    StatusWithoutLeader,
+    TransferFailed,
 }
 
 impl Event {
@@ -117,31 +127,13 @@ pub(super) enum Phase {
     Over,
 }
 
-/// One start of a node.
-pub(super) struct Process {
-    pub(super) id: u64,
-    /// The tasks of the node and of its state machine, which can be paused separately.
-    pub(super) pids: [Pid; 2],
-    pub(super) release: Release,
-    pub(super) handle: Handle,
-    pub(super) leadership: Leadership<u64>,
-    /// `None` if the node is driven by `over` instead of `forward`.
-    pub(super) commands: Option<NodeHandle<Command<u64>>>,
-    pub(super) inbox: Inbox,
-    /// The last item of its stream of changes.
-    pub(super) watched: Cell<Option<u64>>,
-    stop: RefCell<Option<oneshot::Sender<()>>>,
-}
-
-impl Process {
-    pub(super) fn is_stopping(&self) -> bool {
-        self.stop.borrow().is_none()
-    }
-
-    pub(super) async fn stop(&self) {
-        self.stop.take();
-        self.handle.ended().await;
-    }
+/// The machines on which the nodes of a run are started.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Hosts {
+    /// Each node is a `Raft`, with a disk and a network in memory, on virtual time.
+    Simulated,
+    /// Each node is a `Replicated` on one of the [`Machines`].
+    Real,
 }
 
 pub(super) struct World {
@@ -149,12 +141,16 @@ pub(super) struct World {
     pub(super) executor: Executor,
     pub(super) network: Network,
     pub(super) disks: BTreeMap<u64, Rc<RefCell<Trouble>>>,
+    /// `None` if the hosts are simulated. Otherwise `disks` is unused, and only the cuts of `network` apply.
+    pub(super) machines: Option<Machines>,
+    pub(super) applied: Applied,
     pub(super) phase: Cell<Phase>,
     /// Whether the permission to found the cluster is still valid.
     pub(super) may_found: Cell<bool>,
     /// A bad release has been deployed, and is not yet rolled back.
     pub(super) expects_errors: Cell<bool>,
     pub(super) job_interval: Cell<Duration>,
+    pub(super) job_gets_stuck: Cell<bool>,
     pub(super) book: RefCell<Book>,
     pub(super) order: RefCell<Order>,
     pub(super) rng: RefCell<Rng>,
@@ -165,10 +161,14 @@ pub(super) struct World {
 }
 
 impl World {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, hosts: Hosts) -> Self {
         let mut rng = Rng::new(seed);
         let mut pick = |values: &[u64]| values[rng.below(values.len())];
-        let size = pick(&[3, 3, 5]);
+        let size = pick(if hosts == Hosts::Real {
+            &[3]
+        } else {
+            &[3, 3, 5]
+        });
         // The smaller limits split a snapshot into parts, and make a leader refuse proposals.
         let backlog = pick(&[256, 1 << 20, 1 << 20]);
         let limits = (LogLimits::default().trailing(0).cache(pick(&[0, 1 << 20])))
@@ -190,10 +190,13 @@ impl World {
             executor: Executor::default(),
             network: Network::new(pick(&[1, 5, 20]), pick(&[0, 10, 50]) as u16),
             disks,
+            machines: (hosts == Hosts::Real).then(|| Machines::new(size)),
+            applied: record_commands(),
             phase: Cell::new(Phase::Faults),
             may_found: Cell::new(true),
             expects_errors: Cell::new(false),
             job_interval: Cell::new(ms(20)),
+            job_gets_stuck: Cell::new(true),
             book: RefCell::new(Book::new()),
             order: RefCell::default(),
             rng: RefCell::new(rng),
@@ -207,24 +210,33 @@ impl World {
     /// Runs one seed, and panics at a violation.
     pub(super) fn run<F: Future<Output = ()> + 'static>(
         seed: u64,
+        hosts: Hosts,
         script: fn(Rc<Self>) -> F,
     ) -> Outcome {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+        let runtime = match hosts {
+            Hosts::Simulated => runtime.enable_time().start_paused(true),
+            Hosts::Real => runtime.enable_all(),
+        };
+        let runtime = runtime.build().unwrap();
         let (log, _listening) = listen(match is_repeated() {
             true => Level::INFO,
             false => Level::ERROR,
         });
-        APPLIED.take();
         jobs::LAST_VALUE.take();
         releases::FAILURES.take();
         releases::FAILING.take();
-        let world = Rc::new(Self::new(seed));
+        let world = Rc::new(Self::new(seed, hosts));
         runtime.block_on(async {
-            Replica::begin_simulation(seed, UNIX_EPOCH + Duration::from_secs(1_800_000_000));
+            if hosts == Hosts::Simulated {
+                Replica::begin_simulation(seed, UNIX_EPOCH + Duration::from_secs(1_800_000_000));
+            }
             world.executor.spawn(None, script(Rc::clone(&world)));
             let origin = Instant::now();
-            let check_log = |_| {
+            let after_poll = |_| {
+                if hosts == Hosts::Real {
+                    (world.processes.borrow().values()).for_each(|it| it.note_role());
+                }
                 for line in log.take() {
                     println!("{:?} {line}", origin.elapsed());
                     let is_expected = world.has_had(Event::TruncatedList)
@@ -235,10 +247,10 @@ impl World {
                     assert!(!line.contains(" ERROR ") || is_expected, "{line}");
                 }
             };
-            world.executor.run(check_log).await;
+            world.executor.run(after_poll).await;
             world.executor.clear();
         });
-        let applied = APPLIED.take();
+        let applied = world.applied.lock().unwrap().clone();
         world.order.borrow().check(&applied);
         if let Err(error) = world.book.borrow_mut().check() {
             panic!("{error}");
@@ -252,7 +264,10 @@ impl World {
 
     /// Starts a node from the content of its disk.
     pub(super) fn start(self: &Rc<Self>, id: u64) {
-        self.start_with(id, 1..=self.size, Release::Old);
+        match &self.machines {
+            Some(machines) => machines.start(self, id),
+            None => self.start_with(id, 1..=self.size, Release::Old),
+        }
     }
 
     pub(super) fn start_with(
@@ -269,7 +284,7 @@ impl World {
         raft.permit_founding(self.may_found.get());
         let ((handle, applying), leadership) =
             (release.replicate(id, &mut raft), raft.leadership());
-        let pid = self.next_pid.replace(self.next_pid.get() + 2);
+        let pid = self.new_pid();
         let ((inbox, received), (outbox, sent)) = (mpsc::unbounded(), mpsc::unbounded());
         let (transport, (stop, stopped)) = (Both::new(received, outbox), oneshot::channel());
         if self.chance(500) {
@@ -294,25 +309,29 @@ impl World {
             let running = raft.over(transport).run(stopped);
             (self.executor).spawn(Some(pid), async move { release.check_exit(running.await) });
         }
-        let process = Rc::new(Process {
-            id,
-            pids: [pid, pid + 1],
-            release,
-            handle,
-            leadership,
-            commands,
-            inbox,
-            watched: Cell::new(None),
-            stop: RefCell::new(Some(stop)),
-        });
-        self.processes.borrow_mut().insert(id, Rc::clone(&process));
-        let job = jobs::run(Rc::clone(self), Rc::clone(&process));
+        self.network.inboxes.borrow_mut().insert(id, inbox);
+        self.executor.spawn(Some(pid + 1), applying);
+        (self.executor).spawn(Some(pid), network::carry(Rc::clone(self), id, sent));
+        let mut process = Process::new(id, pid, (release, handle), leadership.clone(), stop);
+        process.commands = commands;
+        self.launch(process, leadership);
+    }
+
+    /// Returns the first of two consecutive ids.
+    pub(super) fn new_pid(&self) -> Pid {
+        self.next_pid.replace(self.next_pid.get() + 2)
+    }
+
+    /// Makes this the last process of its node, and starts its job and its watcher.
+    pub(super) fn launch<I: Id>(self: &Rc<Self>, process: Process, view: Leadership<I>) {
+        let (id, pid, process) = (process.id, process.pids[0], Rc::new(process));
+        let before = self.processes.borrow_mut().insert(id, Rc::clone(&process));
+        (process.history).set(before.map(|it| it.history.get()).unwrap_or_default());
+        let job = jobs::run(Rc::clone(self), Rc::clone(&process), view);
         self.executor.spawn(Some(pid), job);
         let started = self.order.borrow().begin();
         let watching = callers::watch(Rc::clone(self), process, started);
-        self.executor.spawn(Some(pid + 1), applying);
         self.executor.spawn(Some(pid), watching);
-        (self.executor).spawn(Some(pid), network::carry(Rc::clone(self), id, sent));
     }
 
     /// The last process of a node. It may have ended.
@@ -322,7 +341,7 @@ impl World {
 
     /// A node that believes that it leads.
     pub(super) fn leader(&self) -> Option<u64> {
-        (1..=self.size).find(|id| self.process(*id).leadership.is_leader())
+        (1..=self.size).find(|id| self.process(*id).leadership.token().is_some())
     }
 
     pub(super) fn any_node(&self) -> u64 {

@@ -44,7 +44,7 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
         situation: "a leader whose successor is late on a slow register tries to lead again, which pauses a share for about a second longer",
         seed: 62_486_093,
-        delays: 62_486_093,
+        delays: 62_486_094,
         rule: Quality::PausedShare,
         times: handovers_on_slow_register,
     },

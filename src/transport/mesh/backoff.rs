@@ -1,11 +1,8 @@
 //! How long to wait before the next attempt: longer each time, and different on each node.
 
-use std::io::{self, ErrorKind};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::RngExt;
-
-use crate::diagnostics::fault_log::FaultLog;
 
 /// Pauses that double from the minimum to the maximum. Each is shortened at random, by up to a half.
 #[derive(Clone, Debug)]
@@ -43,82 +40,6 @@ impl Backoff {
     /// The next pause is the minimum again.
     pub(super) fn reset(&mut self) {
         self.next = self.min;
-    }
-}
-
-/// Pauses a listener that fails. A process without free file descriptors fails every `accept` at once, so retrying without a
-/// pause would spin.
-#[derive(Debug)]
-pub(super) struct ListenerBackoff {
-    backoff: Backoff,
-    /// The listener has failed, and is not asked again before this instant.
-    paused_until: Option<Instant>,
-    /// At the limit of file descriptors, each client that leaves lets one `accept` succeed, and the next one fails again.
-    failures: FaultLog,
-}
-
-/// Classifies an error of `accept`.
-pub(super) enum AcceptError {
-    /// One connection ended while it waited to be accepted. The listener is not paused.
-    OfConnection,
-    /// The listener has started to fail.
-    First,
-    /// The listener still fails.
-    Repeated,
-}
-
-impl ListenerBackoff {
-    pub(super) fn new(backoff: Backoff) -> Self {
-        Self {
-            backoff,
-            paused_until: None,
-            failures: FaultLog::default(),
-        }
-    }
-
-    /// Ends the pause if it is over. Returns whether the listener is still paused.
-    pub(super) fn must_wait(&mut self, now: Instant) -> bool {
-        self.paused_until.take_if(|until| *until <= now);
-        self.paused_until.is_some()
-    }
-
-    /// When the pause ends.
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        self.paused_until
-    }
-
-    /// The listener has accepted a connection.
-    pub(super) fn reset(&mut self) {
-        self.failures.end();
-    }
-
-    /// Starts a pause if the listener itself has failed, and logs the failure if that is due.
-    pub(super) fn on_error(
-        &mut self,
-        error: &io::Error,
-        now: Instant,
-        rng: &mut impl RngExt,
-    ) -> AcceptError {
-        if matches!(
-            error.kind(),
-            ErrorKind::ConnectionAborted
-                | ErrorKind::ConnectionReset
-                | ErrorKind::ConnectionRefused
-                | ErrorKind::Interrupted
-        ) {
-            return AcceptError::OfConnection;
-        }
-        let kind = if self.failures.is_calm(now) {
-            self.backoff.reset();
-            AcceptError::First
-        } else {
-            AcceptError::Repeated
-        };
-        self.paused_until = Some(now + self.backoff.pause(rng));
-        if self.failures.caused_by(error).record(now) {
-            tracing::warn!(%error, "cannot accept connections");
-        }
-        kind
     }
 }
 

@@ -22,7 +22,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Mesh;
-use super::accept::MeshAcceptor;
 use super::builder::{MeshBuilder, MeshSettings};
 use super::handshake::{HandshakeError, Side};
 use super::sockets::Io;
@@ -210,7 +209,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
         };
         if !guard.secrets.iter().any(|secret| secrets.contains(secret)) {
             self.peers.clear();
-            self.acceptor = MeshAcceptor::new(&self.settings);
+            self.listener.reset();
         }
         if let Some(guard) = &mut Arc::make_mut(&mut self.settings).guard {
             secrets.clone_into(&mut guard.secrets);

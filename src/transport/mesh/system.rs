@@ -13,12 +13,12 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::addr::{AddrKind, PeerAddr};
 use super::route::{self, Route};
-use super::sockets::{Opening, Sockets, opening};
+use super::sockets::{Incoming, Opening, opening};
 #[cfg(unix)]
 use super::unix;
 
-/// Binds a listener.
-pub(super) fn listen(addr: &PeerAddr) -> io::Result<Sockets> {
+/// Binds a listener, and returns it with its address.
+pub(super) fn listen(addr: &PeerAddr) -> io::Result<(Incoming, PeerAddr)> {
     match &addr.0 {
         AddrKind::Socket(SocketAddr::V6(addr)) if addr.ip().is_unspecified() => {
             bound(listen_everywhere(*addr)?)
@@ -38,7 +38,7 @@ pub(super) fn listen(addr: &PeerAddr) -> io::Result<Sockets> {
                     Poll::Ready(Ok(opening(async move { Ok(socket) })))
                 },
             );
-            Ok(Sockets::listening(listener, addr.clone()))
+            Ok((Box::pin(listener), addr.clone()))
         }
     }
 }
@@ -74,14 +74,14 @@ pub(crate) fn listen_everywhere(addr: SocketAddrV6) -> io::Result<std::net::TcpL
 }
 
 /// Listens on a TCP socket that is bound already.
-pub(super) fn bound(listener: std::net::TcpListener) -> io::Result<Sockets> {
+pub(super) fn bound(listener: std::net::TcpListener) -> io::Result<(Incoming, PeerAddr)> {
     listener.set_nonblocking(true)?;
     let at = listener.local_addr()?.into();
     let listener = incoming(listener, TcpListener::from_std, |listener, cx| {
         let (socket, _) = ready!(listener.poll_accept(cx))?;
         Poll::Ready(Ok(opening(async move { without_delay(socket) })))
     });
-    Ok(Sockets::listening(listener, at))
+    Ok((Box::pin(listener), at))
 }
 
 /// Dials a peer.

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, io};
 
 use futures_core::{FusedStream, Stream};
@@ -14,14 +14,13 @@ use tokio::net::TcpListener;
 use tokio::time::{Timeout, timeout};
 
 use super::{Handshake, PeerSocket, erase};
-use crate::runtime::clock::{Alarm, now, seed};
-use crate::transport::mesh::accept::MAX_ACCEPTS;
-use crate::transport::mesh::backoff::{Backoff, ListenerBackoff};
+use crate::runtime::clock::{Alarm, seed};
+use crate::transport::mesh::backoff::Backoff;
 use crate::transport::mesh::builder::{
     DEFAULT_HANDSHAKE_TIMEOUT, DEFAULT_MAX_BACKOFF, DEFAULT_MAX_PENDING, DEFAULT_MIN_BACKOFF,
     MAX_TIMEOUT, MIN_TIMEOUT,
 };
-use crate::transport::mesh::pending::PendingHandshake;
+use crate::transport::mesh::listener::{Event, Listener, Turn};
 use crate::transport::mesh::sockets::Io;
 use crate::transport::mesh::system::without_delay;
 
@@ -62,50 +61,11 @@ use crate::transport::mesh::system::without_delay;
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing a connection.
 #[must_use = "streams do nothing unless polled"]
 pub struct Acceptor<'a, C> {
-    /// `None`: the user's stream of sockets has ended.
-    listener: Option<Listener>,
+    listener: Listener<Box<dyn Io>, Pin<Box<Timeout<Handshake<'a, C>>>>>,
     handshake: Box<dyn FnMut(PeerSocket) -> Handshake<'a, C> + Send + 'a>,
-    /// At most `max_pending` handshakes, the oldest first.
-    pending: Vec<Pending<'a, C>>,
-    max_pending: usize,
     handshake_timeout: Duration,
-    /// `None`: a new connection evicts a handshake at once.
-    rush: Option<Rush>,
-    backoff: ListenerBackoff,
     rng: Xoshiro256PlusPlus,
     alarm: Alarm,
-}
-
-type Listener = Pin<Box<dyn Stream<Item = io::Result<Box<dyn Io>>> + Send>>;
-
-type Pending<'a, C> = PendingHandshake<Pin<Box<Timeout<Handshake<'a, C>>>>>;
-
-/// Lets connections wait in the listener's backlog while all places are taken by handshakes that make progress. When a thousand clients
-/// reconnect after a failover, they would otherwise evict each other, and none would get through.
-#[derive(Default)]
-struct Rush {
-    /// Since when connections have been waiting without any handshake succeeding.
-    stalled_since: Option<Instant>,
-    /// Until then, new connections evict handshakes, because unauthenticated clients seem to be holding the places.
-    evicts_until: Option<Instant>,
-}
-
-impl Rush {
-    const PATIENCE: Duration = Duration::from_secs(1);
-    const EVICTION_TIME: Duration = Duration::from_secs(10);
-
-    /// Returns until when a new connection must wait for a place.
-    fn waits_until(&mut self, now: Instant) -> Option<Instant> {
-        if self.evicts_until.is_some_and(|until| now < until) {
-            return None;
-        }
-        let deadline = *self.stalled_since.get_or_insert(now) + Self::PATIENCE;
-        if now < deadline {
-            return Some(deadline);
-        }
-        (self.stalled_since, self.evicts_until) = (None, Some(now + Self::EVICTION_TIME));
-        None
-    }
 }
 
 impl<'a, C> Acceptor<'a, C> {
@@ -139,15 +99,12 @@ impl<'a, C> Acceptor<'a, C> {
         E: fmt::Display,
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let listener = incoming.map_ok(|socket| -> Box<dyn Io> { Box::new(socket) });
+        let incoming = incoming.map_ok(|socket| -> Box<dyn Io> { Box::new(socket) });
+        let backoff = Backoff::new(DEFAULT_MIN_BACKOFF, DEFAULT_MAX_BACKOFF);
         Self {
-            listener: Some(Box::pin(listener)),
+            listener: Listener::new(Some(Box::pin(incoming)), DEFAULT_MAX_PENDING, backoff),
             handshake: Box::new(move |socket| erase(handshake(socket))),
-            pending: Vec::new(),
-            max_pending: DEFAULT_MAX_PENDING,
             handshake_timeout: DEFAULT_HANDSHAKE_TIMEOUT,
-            rush: None,
-            backoff: ListenerBackoff::new(Backoff::new(DEFAULT_MIN_BACKOFF, DEFAULT_MAX_BACKOFF)),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed()),
             alarm: Alarm::default(),
         }
@@ -166,86 +123,15 @@ impl<'a, C> Acceptor<'a, C> {
     /// nothing, or else the oldest of all. So choose a limit above twice the number of connections that can arrive during
     /// one handshake.
     pub fn max_pending(mut self, count: usize) -> Self {
-        self.max_pending = count.max(1);
+        self.listener.max_pending = count.max(1);
         self
     }
 
-    /// Prepares the acceptor for a [`Rush`] of more clients than `max_pending`.
+    /// Prepares the acceptor for a rush of more clients than `max_pending`.
     #[cfg(feature = "replicated")]
     pub(crate) fn expect_rushes(mut self) -> Self {
-        self.rush = Some(Rush::default());
+        self.listener.expect_rushes();
         self
-    }
-
-    fn on_progress(&mut self) {
-        if let Some(rush) = &mut self.rush {
-            rush.stalled_since = None;
-        }
-    }
-
-    /// Accepts one socket. `None`: there was an error or a timer instead, or the listener has ended.
-    fn poll_listener(&mut self, cx: &mut Context<'_>) -> Poll<Option<Box<dyn Io>>> {
-        let Some(listener) = &mut self.listener else {
-            return Poll::Pending;
-        };
-        if let Some(until) = self.backoff.deadline()
-            && self.backoff.must_wait(now())
-        {
-            return self.alarm.poll(until, cx).map(|()| None);
-        }
-        if self.pending.len() >= self.max_pending
-            && let Some(until) = self.rush.as_mut().and_then(|it| it.waits_until(now()))
-        {
-            return self.alarm.poll(until, cx).map(|()| None);
-        }
-        let Poll::Ready(accepted) = listener.as_mut().poll_next(cx) else {
-            self.on_progress();
-            return Poll::Pending;
-        };
-        match accepted {
-            Some(Ok(accepted)) => {
-                self.backoff.reset();
-                return Poll::Ready(Some(accepted));
-            }
-            Some(Err(error)) => _ = self.backoff.on_error(&error, now(), &mut self.rng),
-            None => self.listener = None,
-        }
-        Poll::Ready(None)
-    }
-
-    fn begin_handshake(&mut self, io: Box<dyn Io>) {
-        if self.pending.len() >= self.max_pending {
-            // The newer half is spared, because a peer is also silent until its first bytes arrive. Otherwise clients that send one
-            // byte each would make that peer the first to be evicted.
-            let mut older = self.pending.iter().take(self.max_pending.div_ceil(2));
-            let silent = older.position(PendingHandshake::is_silent);
-            self.pending.remove(silent.unwrap_or(0));
-            tracing::debug!("dropped a connection, because too many handshakes are pending");
-        }
-        self.pending.push(PendingHandshake::new(|progress| {
-            let handshake = (self.handshake)(PeerSocket::accepted(io, progress));
-            Box::pin(timeout(self.handshake_timeout, handshake))
-        }));
-    }
-
-    /// Continues the handshakes from this index on, until one succeeds.
-    fn poll_handshakes(&mut self, mut index: usize, cx: &mut Context<'_>) -> Option<C> {
-        while let Some(handshake) = self.pending.get_mut(index) {
-            let Poll::Ready(result) = handshake.poll(cx) else {
-                index += 1;
-                continue;
-            };
-            self.pending.remove(index);
-            match result {
-                Ok(Ok(connection)) => {
-                    self.on_progress();
-                    return Some(connection);
-                }
-                Ok(Err(error)) => tracing::debug!(%error, "refused a connection"),
-                Err(_) => tracing::debug!("dropped a connection, because its handshake timed out"),
-            }
-        }
-        None
     }
 }
 
@@ -253,37 +139,52 @@ impl<C> Stream for Acceptor<'_, C> {
     type Item = C;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<C>> {
-        let this = self.get_mut();
-        if let Some(connection) = this.poll_handshakes(0, cx) {
-            return Poll::Ready(Some(connection));
-        }
-        for _ in 0..MAX_ACCEPTS {
-            if this.is_terminated() {
-                return Poll::Ready(None);
-            }
-            if let Some(accepted) = ready!(this.poll_listener(cx)) {
-                this.begin_handshake(accepted);
-                if let Some(connection) = this.poll_handshakes(this.pending.len() - 1, cx) {
+        let (this, mut turn) = (self.get_mut(), Turn::default());
+        let mut begin = |io, progress| {
+            let handshake = (this.handshake)(PeerSocket::accepted(io, progress));
+            Box::pin(timeout(this.handshake_timeout, handshake))
+        };
+        let listener = &mut this.listener;
+        while let Poll::Ready(event) = listener.poll(&mut turn, &mut this.rng, cx, &mut begin) {
+            match event {
+                Event::Finished(Ok(Ok(connection))) => {
+                    listener.on_progress();
                     return Poll::Ready(Some(connection));
                 }
+                Event::Finished(Ok(Err(error))) => tracing::debug!(%error, "refused a connection"),
+                Event::Finished(Err(_)) => {
+                    tracing::debug!("dropped a connection, because its handshake timed out");
+                }
+                Event::Accepted { has_evicted: true } => {
+                    tracing::debug!(
+                        "dropped a connection, because too many handshakes are pending"
+                    );
+                }
+                Event::Accepted { .. } | Event::Failed { .. } => {}
             }
         }
-        cx.waker().wake_by_ref();
+        if listener.is_terminated() {
+            return Poll::Ready(None);
+        }
+        if let Some(at) = listener.deadline() {
+            ready!(this.alarm.poll(at, cx));
+            cx.waker().wake_by_ref();
+        }
         Poll::Pending
     }
 }
 
 impl<C> FusedStream for Acceptor<'_, C> {
     fn is_terminated(&self) -> bool {
-        self.listener.is_none() && self.pending.is_empty()
+        self.listener.is_terminated()
     }
 }
 
 impl<C> fmt::Debug for Acceptor<'_, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Acceptor")
-            .field("pending", &self.pending.len())
-            .field("max_pending", &self.max_pending)
+            .field("pending", &self.listener.pending())
+            .field("max_pending", &self.listener.max_pending)
             .field("handshake_timeout", &self.handshake_timeout)
             .finish_non_exhaustive()
     }
@@ -295,6 +196,7 @@ mod tests {
     use tokio::time::{Instant, sleep};
 
     use super::*;
+    use crate::transport::mesh::listener::Rush;
 
     /// An acceptor with four places, whose clients have all connected and take these times for their handshakes.
     fn rush(times: Vec<Duration>) -> Acceptor<'static, ()> {

@@ -92,7 +92,7 @@ impl<'a, I: Id, C> Dialer<'a, I, C> {
         F: Future<Output = Result<(I, C), E>> + Send + 'a,
         E: fmt::Display,
     {
-        Self::from_parts(Sockets::nowhere(), handshake)
+        Self::from_parts(Sockets::system(None), handshake)
     }
 
     /// Like [`new`](Self::new), but calls `connect` to open each socket.
@@ -107,8 +107,7 @@ impl<'a, I: Id, C> Dialer<'a, I, C> {
         D: Future<Output = io::Result<T>> + Send + 'static,
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let no_listener = futures_util::stream::empty::<io::Result<D>>();
-        Self::from_parts(Sockets::custom(no_listener, connect), handshake)
+        Self::from_parts(Sockets::custom(connect), handshake)
     }
 
     fn from_parts<H, F, E>(sockets: Sockets, mut handshake: H) -> Self

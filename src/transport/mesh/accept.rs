@@ -26,7 +26,7 @@ pub(super) fn poll_accept<I: Id + Serialize + DeserializeOwned, M: Wire>(
     let (settings, mut turn) = (mesh.settings, Turn::default());
     let begin = |opening, progress| handshake(opening, Side::Accepting(progress), settings);
     loop {
-        match ready!(listener.poll(&mut turn, mesh.rng, cx, begin)) {
+        match ready!(listener.poll(&mut turn, &mut mesh.endpoint.rng, cx, begin)) {
             Event::Accepted { has_evicted } => {
                 mesh.stats.accepted += 1;
                 mesh.stats.too_many += u64::from(has_evicted);
@@ -49,7 +49,7 @@ pub(super) fn poll_accept<I: Id + Serialize + DeserializeOwned, M: Wire>(
 fn report_refusal<I: Id>(error: &HandshakeError, mesh: &mut MeshContext<'_, I>) {
     if error.needs_owner() {
         let problem = format!("refused a node that dialed this one: {error}");
-        mesh.notices.warn(None, &problem, mesh.now);
+        mesh.warn(None, &problem);
     } else {
         tracing::debug!(%error, "refused a connection");
     }

@@ -22,6 +22,10 @@ impl Backoff {
         }
     }
 
+    pub(super) fn max(&self) -> Duration {
+        self.max
+    }
+
     /// The pause before the next attempt.
     pub(super) fn pause(&mut self, rng: &mut impl RngExt) -> Duration {
         let pause = self.next;

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::addr::PeerAddr;
-use super::builder::MeshSettings;
+use super::backoff::Backoff;
 use super::context::MeshContext;
 use super::error::MeshError;
 use super::handshake::FramedSocket;
@@ -28,6 +28,8 @@ pub(super) type MeshItem<I, M> = Result<(I, M), MeshError<I>>;
 
 pub(super) struct MeshPeers<I, M: Payload> {
     by_id: BTreeMap<I, Entry<I, M>>,
+    /// Each new peer starts with a copy.
+    backoff: Backoff,
     ready: ReadyQueue<I>,
     /// The peers that may have messages to flush.
     unsent: BTreeSet<I>,
@@ -45,8 +47,9 @@ struct Entry<I, M: Payload> {
 }
 
 impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(backoff: Backoff) -> Self {
         Self {
+            backoff,
             by_id: BTreeMap::new(),
             ready: ReadyQueue::new(),
             unsent: BTreeSet::new(),
@@ -56,11 +59,11 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
     }
 
     /// Adds the peer if it is new, and queues it for the next poll.
-    fn touch(&mut self, id: I, settings: &MeshSettings<I>, now: Instant) -> &mut MeshPeer<I, M> {
+    fn touch(&mut self, id: I, now: Instant) -> &mut MeshPeer<I, M> {
         let entry = self.by_id.entry(id.clone()).or_insert_with(|| {
             let ticket = self.ready.ticket(id.clone());
             let (peer, waker) = (
-                MeshPeer::new(id, settings, now),
+                MeshPeer::new(id, self.backoff.clone(), now),
                 Waker::from(Arc::clone(&ticket)),
             );
             Entry {
@@ -74,29 +77,18 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
     }
 
     /// Adds a peer, or changes its address.
-    pub(super) fn insert(
-        &mut self,
-        id: I,
-        addr: PeerAddr,
-        settings: &MeshSettings<I>,
-        now: Instant,
-    ) {
-        self.touch(id, settings, now).set_addr(addr, now);
+    pub(super) fn insert(&mut self, id: I, addr: PeerAddr, now: Instant) {
+        self.touch(id, now).set_addr(addr, now);
     }
 
     /// Replaces the peers. A peer whose address stays is not touched, and neither are strangers.
-    pub(super) fn set(
-        &mut self,
-        peers: BTreeMap<I, PeerAddr>,
-        settings: &MeshSettings<I>,
-        now: Instant,
-    ) {
+    pub(super) fn set(&mut self, peers: BTreeMap<I, PeerAddr>, now: Instant) {
         self.by_id
             .retain(|id, it| it.peer.addr().is_none() || peers.contains_key(id));
         self.unsent.retain(|id| self.by_id.contains_key(id));
         for (id, addr) in peers {
             if self.get(&id).and_then(MeshPeer::addr) != Some(&addr) {
-                self.insert(id, addr, settings, now);
+                self.insert(id, addr, now);
             }
         }
     }
@@ -140,8 +132,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
             return;
         }
         let dialler = Dialler::new(&id, &mesh.settings.hello.node_id);
-        self.touch(id, mesh.settings, mesh.now)
-            .connect(socket, dialler, mesh);
+        self.touch(id, mesh.now).connect(socket, dialler, mesh);
     }
 
     /// Polls the peers that were woken or are due, until one has an item.

@@ -11,7 +11,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::addr::PeerAddr;
 use super::route::Route;
-use super::system;
 
 /// An open connection.
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin + Any {}
@@ -36,34 +35,13 @@ where
 pub(super) type Incoming<S = Opening> = Pin<Box<dyn Stream<Item = io::Result<S>> + Send>>;
 
 /// Begins to connect to an address.
-type Dial = Box<dyn FnMut(PeerAddr, &Route) -> Opening + Send>;
+pub(super) type Connector = Box<dyn FnMut(PeerAddr, &Route) -> Opening + Send>;
 
-pub(super) struct Sockets {
-    dial: Dial,
-    /// Where the sockets listen, if that is known.
-    pub(super) listening_at: Option<PeerAddr>,
-}
-
-impl Sockets {
-    /// The system's sockets.
-    pub(super) fn system(listening_at: Option<PeerAddr>) -> Self {
-        let dial = Box::new(system::dial);
-        Self { dial, listening_at }
-    }
-
-    /// Sockets of the caller: see [`build_over`](crate::transport::MeshBuilder::build_over).
-    pub(super) fn custom<D, T>(mut dial: impl FnMut(PeerAddr) -> D + Send + 'static) -> Self
-    where
-        D: Future<Output = io::Result<T>> + Send + 'static,
-        T: Io + 'static,
-    {
-        Self {
-            dial: Box::new(move |addr, _| opening(dial(addr))),
-            listening_at: None,
-        }
-    }
-
-    pub(super) fn dial(&mut self, addr: &PeerAddr, route: &Route) -> Opening {
-        (self.dial)(addr.clone(), route)
-    }
+/// Connects with a function of the caller instead of the system's sockets.
+pub(super) fn connector<D, T>(mut dial: impl FnMut(PeerAddr) -> D + Send + 'static) -> Connector
+where
+    D: Future<Output = io::Result<T>> + Send + 'static,
+    T: Io + 'static,
+{
+    Box::new(move |addr, _| opening(dial(addr)))
 }

@@ -19,12 +19,14 @@ use super::{PeerSocket, erase};
 use crate::diagnostics::notices::Notices;
 use crate::runtime::clock::{now, seed};
 use crate::runtime::flag::Flag;
-use crate::transport::mesh::absence::AbsenceLog;
 use crate::transport::mesh::addr::PeerAddr;
+use crate::transport::mesh::backoff::Backoff;
 use crate::transport::mesh::builder::{
     DEFAULT_HANDSHAKE_TIMEOUT, DEFAULT_MAX_BACKOFF, DEFAULT_MIN_BACKOFF, MAX_TIMEOUT, MIN_TIMEOUT,
 };
-use crate::transport::mesh::sockets::Sockets;
+use crate::transport::mesh::dial::Endpoint;
+use crate::transport::mesh::sockets::{Connector, connector};
+use crate::transport::mesh::system;
 use crate::transport::turns::poll_in_turn;
 use crate::types::id::Id;
 use peer::{DialContext, DialedPeer};
@@ -92,7 +94,7 @@ impl<'a, I: Id, C> Dialer<'a, I, C> {
         F: Future<Output = Result<(I, C), E>> + Send + 'a,
         E: fmt::Display,
     {
-        Self::from_parts(Sockets::system(None), handshake)
+        Self::from_parts(Box::new(system::dial), handshake)
     }
 
     /// Like [`new`](Self::new), but calls `connect` to open each socket.
@@ -107,10 +109,10 @@ impl<'a, I: Id, C> Dialer<'a, I, C> {
         D: Future<Output = io::Result<T>> + Send + 'static,
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        Self::from_parts(Sockets::custom(connect), handshake)
+        Self::from_parts(connector(connect), handshake)
     }
 
-    fn from_parts<H, F, E>(sockets: Sockets, mut handshake: H) -> Self
+    fn from_parts<H, F, E>(connector: Connector, mut handshake: H) -> Self
     where
         H: FnMut(I, PeerSocket) -> F + Send + 'a,
         F: Future<Output = Result<(I, C), E>> + Send + 'a,
@@ -124,14 +126,10 @@ impl<'a, I: Id, C> Dialer<'a, I, C> {
             peers: BTreeMap::new(),
             last_polled: None,
             context: DialContext {
-                sockets,
+                endpoint: Endpoint::new(connector, DEFAULT_MAX_BACKOFF, seed()),
                 handshake: Box::new(move |id, socket| erase(handshake(id, socket))),
                 handshake_timeout: DEFAULT_HANDSHAKE_TIMEOUT,
-                min_backoff: DEFAULT_MIN_BACKOFF,
-                max_backoff: DEFAULT_MAX_BACKOFF,
-                notices: Notices::new(DEFAULT_MAX_BACKOFF),
-                absences: AbsenceLog::new(),
-                rng: Xoshiro256PlusPlus::seed_from_u64(seed()),
+                backoff: Backoff::new(DEFAULT_MIN_BACKOFF, DEFAULT_MAX_BACKOFF),
             },
         }
     }
@@ -156,16 +154,16 @@ impl<'a, I: Id, C> Dialer<'a, I, C> {
     /// The first attempt is immediate. The delay then doubles from `min` to `max`, and jitter shortens each delay by up to
     /// half. The delay is reset to `min` after a connection has lasted for at least `max`.
     pub fn backoff(mut self, min: Duration, max: Duration) -> Self {
-        let context = &mut self.context;
-        context.min_backoff = min.clamp(MIN_TIMEOUT, MAX_TIMEOUT);
-        context.max_backoff = max.clamp(context.min_backoff, MAX_TIMEOUT);
-        context.notices = Notices::new(context.max_backoff);
+        let min = min.clamp(MIN_TIMEOUT, MAX_TIMEOUT);
+        let max = max.clamp(min, MAX_TIMEOUT);
+        self.context.backoff = Backoff::new(min, max);
+        self.context.endpoint.notices = Notices::new(max);
         self
     }
 
     /// Seeds the backoff jitter, so that a simulated run can be replayed. By default, each dialer has a random seed.
     pub fn seed(mut self, seed: u64) -> Self {
-        self.context.rng = Xoshiro256PlusPlus::seed_from_u64(seed);
+        self.context.endpoint.rng = Xoshiro256PlusPlus::seed_from_u64(seed);
         self
     }
 
@@ -196,8 +194,8 @@ impl<I: Id, C> Stream for Dialer<'_, I, C> {
             this.apply_list();
         }
         let context = &mut this.context;
-        if context.notices.deadline().is_some() {
-            context.notices.expire(now());
+        if context.endpoint.notices.deadline().is_some() {
+            context.endpoint.notices.expire(now());
         }
         let next = poll_in_turn(&mut this.peers, &mut this.last_polled, |id, peer| {
             peer.poll(id, context, cx)

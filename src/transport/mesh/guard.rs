@@ -22,8 +22,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Mesh;
-use super::builder::{MeshBuilder, MeshSettings};
+use super::builder::MeshBuilder;
 use super::handshake::{HandshakeError, Side};
+use super::settings::MeshSettings;
 use super::sockets::Io;
 #[cfg(feature = "__rustls")]
 use super::{key::Key, peek::begins_tls};

@@ -19,10 +19,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_util::codec::{Framed, FramedParts, FramedRead};
 
-use super::builder::MeshSettings;
 use super::handshake::HandshakeError;
 use super::route::Route;
 use super::secret::Secrets;
+use super::settings::MeshSettings;
 use super::sockets::Io;
 use super::tls::Authenticator;
 use super::{ClientSocket, MeshBuilder, peek, system};

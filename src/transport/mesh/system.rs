@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -12,10 +13,37 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::addr::{AddrKind, PeerAddr};
+use super::error::MeshBuildError;
 use super::route::{self, Route};
 use super::sockets::{Incoming, Opening, opening};
 #[cfg(unix)]
 use super::unix;
+
+/// Where to listen.
+#[derive(Clone, Debug)]
+pub(super) enum Listen {
+    At(PeerAddr),
+    /// Shared, since a builder can be cloned.
+    On(Arc<std::net::TcpListener>),
+}
+
+impl Listen {
+    pub(super) fn bind(self) -> Result<(Incoming, PeerAddr), MeshBuildError> {
+        match self {
+            Self::At(address) => {
+                listen(&address).map_err(|source| MeshBuildError::Bind { address, source })
+            }
+            Self::On(listener) => {
+                let bound = listener.try_clone().and_then(bound);
+                bound.map_err(|error| MeshBuildError::Setting {
+                    name: "listener",
+                    value: format!("{listener:?} ({error})"),
+                    rule: "a listening TCP socket",
+                })
+            }
+        }
+    }
+}
 
 /// Binds a listener, and returns it with its address.
 pub(super) fn listen(addr: &PeerAddr) -> io::Result<(Incoming, PeerAddr)> {
@@ -74,7 +102,7 @@ pub(crate) fn listen_everywhere(addr: SocketAddrV6) -> io::Result<std::net::TcpL
 }
 
 /// Listens on a TCP socket that is bound already.
-pub(super) fn bound(listener: std::net::TcpListener) -> io::Result<(Incoming, PeerAddr)> {
+fn bound(listener: std::net::TcpListener) -> io::Result<(Incoming, PeerAddr)> {
     listener.set_nonblocking(true)?;
     let at = listener.local_addr()?.into();
     let listener = incoming(listener, TcpListener::from_std, |listener, cx| {

@@ -16,11 +16,11 @@ use tokio::time::{Timeout, timeout};
 use super::{Handshake, PeerSocket, erase};
 use crate::runtime::clock::{Alarm, seed};
 use crate::transport::mesh::backoff::Backoff;
-use crate::transport::mesh::builder::{
+use crate::transport::mesh::listener::{Event, Listener, Turn};
+use crate::transport::mesh::settings::{
     DEFAULT_HANDSHAKE_TIMEOUT, DEFAULT_MAX_BACKOFF, DEFAULT_MAX_PENDING, DEFAULT_MIN_BACKOFF,
     MAX_TIMEOUT, MIN_TIMEOUT,
 };
-use crate::transport::mesh::listener::{Event, Listener, Turn};
 use crate::transport::mesh::sockets::Io;
 use crate::transport::mesh::system::without_delay;
 

@@ -21,10 +21,10 @@ use crate::runtime::clock::{now, seed};
 use crate::runtime::flag::Flag;
 use crate::transport::mesh::addr::PeerAddr;
 use crate::transport::mesh::backoff::Backoff;
-use crate::transport::mesh::builder::{
+use crate::transport::mesh::dial::Endpoint;
+use crate::transport::mesh::settings::{
     DEFAULT_HANDSHAKE_TIMEOUT, DEFAULT_MAX_BACKOFF, DEFAULT_MIN_BACKOFF, MAX_TIMEOUT, MIN_TIMEOUT,
 };
-use crate::transport::mesh::dial::Endpoint;
 use crate::transport::mesh::sockets::{Connector, connector};
 use crate::transport::mesh::system;
 use crate::transport::turns::poll_in_turn;

@@ -32,7 +32,6 @@ pub(super) fn poll_accept<I: Id + Serialize + DeserializeOwned, M: Wire>(
                 mesh.stats.too_many += u64::from(has_evicted);
             }
             Event::Finished(Ok((id, socket))) => peers.welcome(id, socket, mesh),
-            #[cfg(feature = "replicated")]
             Event::Finished(Err(HandshakeError::Operator)) => {}
             Event::Finished(Err(error)) => report_refusal(&error, mesh),
             Event::Failed { error, is_repeat } => {

@@ -215,7 +215,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
         if let Some(guard) = &mut Arc::make_mut(&mut self.settings).guard {
             secrets.clone_into(&mut guard.secrets);
         }
-        self.wake();
+        self.alarm.wake();
     }
 
     /// Whether connections need a secret, and the mesh has none yet.

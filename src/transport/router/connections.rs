@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use futures_core::{FusedStream, Stream};
@@ -101,9 +101,8 @@ where
     next_tick: Option<Instant>,
     /// When the close gives up. `None`: no close has begun.
     close_deadline: Option<Instant>,
+    /// Also wakes the task that polled the stream last.
     alarm: Alarm,
-    /// The task that polled the stream last.
-    receiver: Option<Waker>,
 }
 
 type Item<I, M, E> = Result<(I, M), ConnectionError<I, E>>;
@@ -130,7 +129,6 @@ where
             next_tick: None,
             close_deadline: None,
             alarm: Alarm::default(),
-            receiver: None,
         }
     }
 }
@@ -174,14 +172,8 @@ where
         let was_connected = self.router.remove(peer).is_some();
         self.presence.remove(peer);
         // That may have been the last peer, which ends the stream.
-        self.wake();
+        self.alarm.wake();
         was_connected
-    }
-
-    fn wake(&self) {
-        if let Some(receiver) = &self.receiver {
-            receiver.wake_by_ref();
-        }
     }
 
     /// Counts ticks instead of measuring time. After this process was paused, only one tick has passed, so its peers do not seem
@@ -281,10 +273,7 @@ where
         if this.is_terminated() {
             return Poll::Ready(None);
         }
-        match &mut this.receiver {
-            Some(waker) => waker.clone_from(cx.waker()),
-            None => this.receiver = Some(cx.waker().clone()),
-        }
+        this.alarm.register(cx);
         if let Some(error) = this.lost.take() {
             return Poll::Ready(Some(Err(marked(error))));
         }
@@ -340,7 +329,7 @@ where
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         let this = self.get_mut();
         if this.close_deadline.is_none() {
-            let waker = this.receiver.as_ref().unwrap_or(cx.waker());
+            let waker = this.alarm.waker().unwrap_or(cx.waker());
             this.router.send_waiting(&mut Context::from_waker(waker));
         }
         Poll::Ready(Ok(()))
@@ -352,7 +341,7 @@ where
         let this = self.get_mut();
         if this.close_deadline.is_none() {
             this.incoming = None;
-            this.wake();
+            this.alarm.wake();
         }
         let deadline = *this
             .close_deadline

@@ -22,9 +22,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Mesh;
-use super::accept::MeshAcceptor;
-use super::builder::{MeshBuilder, MeshSettings};
+use super::builder::MeshBuilder;
 use super::handshake::{HandshakeError, Side};
+use super::settings::MeshSettings;
 use super::sockets::Io;
 #[cfg(feature = "__rustls")]
 use super::{key::Key, peek::begins_tls};
@@ -210,12 +210,12 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
         };
         if !guard.secrets.iter().any(|secret| secrets.contains(secret)) {
             self.peers.clear();
-            self.acceptor = MeshAcceptor::new(&self.settings);
+            self.listener.reset();
         }
         if let Some(guard) = &mut Arc::make_mut(&mut self.settings).guard {
             secrets.clone_into(&mut guard.secrets);
         }
-        self.wake();
+        self.alarm.wake();
     }
 
     /// Whether connections need a secret, and the mesh has none yet.

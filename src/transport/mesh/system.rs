@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -12,13 +13,40 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::addr::{AddrKind, PeerAddr};
+use super::error::MeshBuildError;
 use super::route::{self, Route};
-use super::sockets::{Opening, Sockets, opening};
+use super::sockets::{Incoming, Opening, opening};
 #[cfg(unix)]
 use super::unix;
 
-/// Binds a listener.
-pub(super) fn listen(addr: &PeerAddr) -> io::Result<Sockets> {
+/// Where to listen.
+#[derive(Clone, Debug)]
+pub(super) enum Listen {
+    At(PeerAddr),
+    /// Shared, since a builder can be cloned.
+    On(Arc<std::net::TcpListener>),
+}
+
+impl Listen {
+    pub(super) fn bind(self) -> Result<(Incoming, PeerAddr), MeshBuildError> {
+        match self {
+            Self::At(address) => {
+                listen(&address).map_err(|source| MeshBuildError::Bind { address, source })
+            }
+            Self::On(listener) => {
+                let bound = listener.try_clone().and_then(bound);
+                bound.map_err(|error| MeshBuildError::Setting {
+                    name: "listener",
+                    value: format!("{listener:?} ({error})"),
+                    rule: "a listening TCP socket",
+                })
+            }
+        }
+    }
+}
+
+/// Binds a listener, and returns it with its address.
+pub(super) fn listen(addr: &PeerAddr) -> io::Result<(Incoming, PeerAddr)> {
     match &addr.0 {
         AddrKind::Socket(SocketAddr::V6(addr)) if addr.ip().is_unspecified() => {
             bound(listen_everywhere(*addr)?)
@@ -38,7 +66,7 @@ pub(super) fn listen(addr: &PeerAddr) -> io::Result<Sockets> {
                     Poll::Ready(Ok(opening(async move { Ok(socket) })))
                 },
             );
-            Ok(Sockets::listening(listener, addr.clone()))
+            Ok((Box::pin(listener), addr.clone()))
         }
     }
 }
@@ -74,14 +102,14 @@ pub(crate) fn listen_everywhere(addr: SocketAddrV6) -> io::Result<std::net::TcpL
 }
 
 /// Listens on a TCP socket that is bound already.
-pub(super) fn bound(listener: std::net::TcpListener) -> io::Result<Sockets> {
+fn bound(listener: std::net::TcpListener) -> io::Result<(Incoming, PeerAddr)> {
     listener.set_nonblocking(true)?;
     let at = listener.local_addr()?.into();
     let listener = incoming(listener, TcpListener::from_std, |listener, cx| {
         let (socket, _) = ready!(listener.poll_accept(cx))?;
         Poll::Ready(Ok(opening(async move { without_delay(socket) })))
     });
-    Ok(Sockets::listening(listener, at))
+    Ok((Box::pin(listener), at))
 }
 
 /// Dials a peer.

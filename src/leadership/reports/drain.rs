@@ -20,8 +20,8 @@ pub(crate) struct Drain {
     began_at: AtomicU64,
     /// The last term whose token must not cover another run.
     spent: AtomicU64,
-    /// The last term that was spent for the reload of a cache.
-    reloaded: AtomicU64,
+    /// The last term in which a job has failed to write through a cache, which then asks for another token.
+    failed_write: AtomicU64,
     /// The last term whose scheduled runs were told to finish.
     schedules_ended: AtomicU64,
 }
@@ -34,7 +34,7 @@ impl Drain {
             term: 0.into(),
             began_at: 0.into(),
             spent: 0.into(),
-            reloaded: 0.into(),
+            failed_write: 0.into(),
             schedules_ended: 0.into(),
         }
     }
@@ -66,12 +66,12 @@ impl Drain {
         self.spent.load(Ordering::Acquire) == token.0
     }
 
-    pub(crate) fn note_reload(&self, token: Token) {
-        self.reloaded.store(token.0, Ordering::Release);
+    pub(crate) fn note_failed_write(&self, token: Token) {
+        self.failed_write.store(token.0, Ordering::Release);
     }
 
-    pub(crate) fn is_reloaded(&self, token: Token) -> bool {
-        self.reloaded.load(Ordering::Acquire) == token.0
+    pub(crate) fn has_failed_write(&self, token: Token) -> bool {
+        self.failed_write.load(Ordering::Acquire) == token.0
     }
 
     /// Whether a drain may have begun under this token. Unlike a look at the state, this takes no lock.

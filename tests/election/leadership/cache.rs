@@ -188,13 +188,17 @@ async fn reloads_slow_down_while_no_write_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reloads_do_not_wait_if_writes_succeed_between_them() {
+async fn reloads_do_not_wait_if_some_writes_succeed_or_the_program_asks_for_them() {
     let (loads, _) = run(async |_, cache| {
         let began = Instant::now();
-        for _ in 0..10 {
+        for _ in 0..5 {
             let guard = guard(cache).await;
             guard.write_through(async { Ok(()) }).await.unwrap();
-            guard.reload();
+            let failed = guard.write_through::<()>(async { Err("reset".into()) });
+            failed.await.unwrap_err();
+        }
+        for _ in 0..5 {
+            guard(cache).await.reload();
         }
         drop(guard(cache).await);
         assert!(began.elapsed() < SECOND / 4);

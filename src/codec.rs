@@ -116,7 +116,7 @@ const HIGHEST_MAX_FRAME_LEN: usize = 1 << 30;
 /// `M` is the message type: a node's [`Message`], a multi-group or log message, or any other type that implements
 /// [`Wire`]. The [module documentation](self) has an example and describes the wire format.
 ///
-/// This codec is enough to run a node over [plain framed sockets](crate::guide::transports#plain-framed-sockets). For
+/// This codec is enough to run a node over [plain framed sockets](crate::guide::compose#plain-framed-sockets). For
 /// `Router::from_connections`, which sends keep-alives, wrap it in a [`FrameCodec`].
 ///
 /// The codec is stateless apart from its settings, so it can be reused after an error.

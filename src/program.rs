@@ -43,7 +43,7 @@ static CAN_GUARD: AtomicBool = AtomicBool::new(false);
 
 /// A child process that runs only while this replica leads. It exits, with all its descendants, before the next leader's program starts.
 ///
-/// A guard process enforces that, even if the replica is killed or paused. This needs Linux. [The guide](crate::guide::programs) lists
+/// A guard process enforces that, even if the replica is killed or paused. This needs Linux. [The guide](crate::reference::programs) lists
 /// the limits, and describes the `streamraft` command, which does the same without any Rust code.
 ///
 /// ```no_run

@@ -2,7 +2,7 @@
 //!
 //! Every node applies the same commands in the same order. A command is committed when a majority of the voters has it
 //! on disk. This is the byte-level API, for large states and custom state machines. Most services should start with the
-//! [typed API](crate::guide::replicated_log) instead.
+//! [typed API](crate::guide::replicated_state) instead.
 //!
 //! | To | Use |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Tells the operator why a node keeps dropping messages. Each reason has a row in `src/guide/troubleshooting.md`.
+//! Tells the operator why a node keeps dropping messages. Each reason has a row in `src/reference/troubleshooting.md`.
 //!
 //! Absent here: which messages are dropped, and the clock.
 

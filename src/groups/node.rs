@@ -63,7 +63,7 @@ use crate::types::state::{HardState, NodeState, Stats};
 /// - **Settings.** All groups share the node id, the cluster name, the durations, `max_clock_drift` and `can_lead`.
 ///   Each group has its own members, priority and [restored](Config::restore) state.
 /// - **Logging.** All groups share their warnings. One line counts the groups that have no leader, and names the
-///   [cause](crate::guide::troubleshooting) for one of them.
+///   [cause](crate::reference::troubleshooting) for one of them.
 /// - **Wakeups.** Every input, whether through the sink or a method, wakes the task that last polled the stream.
 /// - **Closing.** Calling [`stop`](Self::stop) or closing the sink stops all groups: leaders hand over, and then the
 ///   stream ends. [`Command::Stop`] stops a single group, and removes it once its last message has been emitted.

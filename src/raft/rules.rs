@@ -52,7 +52,7 @@ impl SharedRules {
 }
 
 impl<I: Id> Client<I> {
-    /// Allows the cluster to activate [rules](crate::guide::replicated_log#change-the-rules) up to the given version,
+    /// Allows the cluster to activate [rules](crate::guide::replicated_state#change-the-rules) up to the given version,
     /// as far as this node supports them. The value is 0 every time the node starts.
     ///
     /// Once all members allow new rules, the leader activates them. **From then on, releases that do not support these
@@ -111,7 +111,7 @@ impl<I: Id> Client<I> {
         self.rules.is_doubted.load(SeqCst)
     }
 
-    /// Sets whether this node's state is [compared](crate::guide::replicated_cluster#replicas-that-differ) with that of the
+    /// Sets whether this node's state is [compared](crate::guide::replicated_state#replicas-that-differ) with that of the
     /// other replicas. The default is `true`.
     pub fn compare_states(&self, compares: bool) {
         self.rules.skips_digests.store(!compares, SeqCst);

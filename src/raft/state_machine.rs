@@ -84,7 +84,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// - **`Replicated` cannot open the log of such a state machine,** because it uses other formats.
     /// - **A state that postcard does not restore unchanged** is stored with its field names instead, for example while it has a
     ///   `serde_json::Value` or a field that `skip_serializing_if` omits. Each snapshot chooses its format, so an edit of such a type must
-    ///   also follow [the rules for typed state](crate::guide::replicated_log#change-the-types). A release that lacks one of the stored
+    ///   also follow [the rules for typed state](crate::reference::stored_values#change-the-types). A release that lacks one of the stored
     ///   fields refuses such a snapshot, even if the field has its default.
     /// - **If neither format restores the same state,** the type is assumed to normalize values when it loads them, and is stored by
     ///   position. But the snapshot fails if postcard cannot decode the state, serde has skipped a field, or the type reads other fields
@@ -97,7 +97,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     ///   for each new version. A state of any other type cannot be turned into an enum later.
     /// - **The node stops if the future ends first,** which happens if an entry or a snapshot is unreadable, `run`
     ///   panics, or the future is dropped. The error names the entry.
-    /// - **The replicas are [compared](crate::guide::replicated_cluster#replicas-that-differ).** To change the effect of a command, use
+    /// - **The replicas are [compared](crate::guide::replicated_state#replicas-that-differ).** To change the effect of a command, use
     ///   [`state_machine_with_rules`](Self::state_machine_with_rules).
     pub fn state_machine<T, A, F>(
         &mut self,
@@ -118,7 +118,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Replicates a state like [`state_machine`](Self::state_machine), but lets commands change their effect from one
     /// release to the next.
     ///
-    /// `run` also receives the version of the active [rules](crate::guide::replicated_log#change-the-rules), and must
+    /// `run` also receives the version of the active [rules](crate::guide::replicated_state#change-the-rules), and must
     /// support every version from 0 to `newest`. Once all members have called [`Client::allow_rules`], the version
     /// increases at the same entry on all of them. A node that does not support the active rules stops.
     pub fn state_machine_with_rules<T, A, F>(

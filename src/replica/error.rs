@@ -27,7 +27,7 @@ pub enum ReplicaError {
     Log(Box<dyn error::Error + Send + Sync>),
     /// The peers have shut this replica out, because another live process has its id.
     Duplicate(MeshError),
-    /// The replica has stopped without saving a [write-behind state](crate::guide::state#write-behind) that was used since its last save.
+    /// The replica has stopped without saving a [write-behind state](crate::guide::divide_work#write-behind) that was used since its last save.
     Unsaved,
 }
 

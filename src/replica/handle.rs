@@ -32,7 +32,7 @@ impl ReplicaHandle {
     }
 
     /// Returns a future that resolves when the replica has stopped. Use it to shut down your web server; see
-    /// [the guide](crate::guide::jobs#shut-down-the-service).
+    /// [the guide](crate::guide::jobs#shut-down-cleanly).
     pub fn ended(&self) -> impl Future<Output = ()> + Send + Sync + 'static + use<> {
         let mut leadership = self.leadership.clone();
         async move { while leadership.changed().await.is_some() {} }

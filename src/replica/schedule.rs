@@ -35,7 +35,7 @@ const MAX_TIME: u64 = 253_402_300_799_999;
 /// Work that the leader runs at the times of a calendar. The register records which times are done.
 ///
 /// Created by [`Replica::schedule`](crate::Replica::schedule). By default, each time runs at least once, and if several times were missed,
-/// only the latest one runs. [The guide](crate::guide::schedules) states the exact guarantee.
+/// only the latest one runs. [The guide](crate::guide::divide_work#run-a-job-on-a-schedule) states the exact guarantee.
 ///
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/schedule.md"))]
 #[must_use = "a schedule does nothing unless its work runs"]
@@ -72,7 +72,7 @@ impl Schedule {
         Self { sources, runner }
     }
 
-    /// Never runs a time twice, unless the register [rolls back](crate::guide::schedules#if-the-register-loses-its-value).
+    /// Never runs a time twice, unless the register [rolls back](crate::Schedule#if-the-register-loses-its-value).
     /// The time is recorded in the register before its run begins, so a run that fails or is canceled is lost.
     pub fn at_most_once(mut self) -> Self {
         self.runner.timetable.policy.is_at_most_once = true;
@@ -144,7 +144,7 @@ impl Schedule {
 
     /// Replaces the system clock, for [a test](ManualLeadership::schedule).
     ///
-    /// The replica also [reports](crate::guide::schedules#if-a-clock-is-wrong) this clock to the other replicas, which then
+    /// The replica also [reports](crate::Schedule#if-a-clock-is-wrong) this clock to the other replicas, which then
     /// check only the schedules that have the same time.
     pub fn clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
         self.sources.clock.replace(Arc::new(now));

@@ -22,7 +22,7 @@ use crate::types::state::{HardState, NodeState, NodeType};
 
 /// The work of a service, divided into numbered shares. Each share has one owner at a time, and moves when replicas come and go.
 ///
-/// Created by [`Replica::shares`](crate::Replica::shares). See [the guide](crate::guide::shares).
+/// Created by [`Replica::shares`](crate::Replica::shares). See [the guide](crate::guide::divide_work#divide-work-into-shares).
 ///
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/shares.md"))]
 #[derive(Clone, Debug)]

@@ -14,7 +14,7 @@ use crate::serving::{route::RouteError, saver::SaveCall};
 
 /// State that is divided into shares. Each part lives in the memory of its share's owner, and moves with the share.
 ///
-/// Created by [`Shares::with_cache`] or [`Shares::with_write_behind`]. See [the guide](crate::guide::state). Clones refer to the same state.
+/// Created by [`Shares::with_cache`] or [`Shares::with_write_behind`]. See [the guide](crate::guide::divide_work#keep-state-in-the-owners-memory). Clones refer to the same state.
 /// [`Stateful`] describes handovers, reloads and saves.
 #[must_use = "the state is reachable only through this value"]
 pub struct StatefulShares<S> {
@@ -23,7 +23,7 @@ pub struct StatefulShares<S> {
 }
 
 impl Shares {
-    /// Keeps a [cache](crate::guide::state) for each share in the memory of its owner, like
+    /// Keeps a [cache](crate::guide::divide_work#keep-state-in-the-owners-memory) for each share in the memory of its owner, like
     /// [`Leadership::with_cache`](crate::Leadership::with_cache). `load` also receives the number of the share.
     pub fn with_cache<S, L>(
         &self,

@@ -48,7 +48,7 @@ use crate::types::state::{HardState, NodeState};
 /// - **A stalled store.** While a save is pending, the inner node is not polled, so it neither campaigns nor sends
 ///   heartbeats. It still accepts input. A leader whose disk stalls is replaced after the election timeout, and
 ///   steps down as soon as the disk responds. A stall has no effect while there is nothing to save, and a leader
-///   only saves when its membership changes or when it is deposed. The node [warns](crate::guide::troubleshooting#slow-stores-and-stuck-followers)
+///   only saves when its membership changes or when it is deposed. The node [warns](crate::reference::troubleshooting#slow-stores-and-stuck-followers)
 ///   if its store is slow or hangs.
 /// - **Startup.** The first state is saved like any other. If the store is empty, that state contains the newly
 ///   generated disk id. A `FileStore` that already holds the state skips the write.

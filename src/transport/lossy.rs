@@ -19,7 +19,7 @@ use crate::types::message::{Message, MsgRouter, Payload};
 /// A sink that never applies backpressure: while the inner sink is full, newer messages replace older ones.
 ///
 /// This is only the sending half of a connection. To run a node over a socket, start with
-/// [plain framed sockets](crate::guide::transports#plain-framed-sockets), which need no error conversions.
+/// [plain framed sockets](crate::guide::compose#plain-framed-sockets), which need no error conversions.
 ///
 /// Forward a node that has a single peer into this sink. All of the node's messages ([`MsgRouter::ToNode`]) go to
 /// the inner sink, regardless of their recipient. For more than two nodes, use a

@@ -104,7 +104,7 @@ use crate::types::message::{Message, MsgRouter, Payload};
 /// - **Memory.** At most one request and one reply of a node are queued per peer, and one error per failed peer. For
 ///   other messages, [`Payload`] sets the limit. Queueing a message does not allocate once the queues have grown.
 /// - **Overflow.** Messages beyond that limit are dropped with a warning, and counted in [`overflowed`](Self::overflowed).
-///   Packets that must arrive need [their own channel](crate::guide::transports#inside-your-own-protocol).
+///   Packets that must arrive need [their own channel](crate::transport#inside-your-own-protocol).
 /// - **Fairness.** Peers are served round-robin, both when sending and in [`failed`](Self::failed).
 /// - **Errors.** The router itself never fails. If a peer's sink fails, the router drops the sink and its queued
 ///   messages, and keeps the error for [`failed`](Self::failed), so a sink need not be usable after an error. The

@@ -9,7 +9,7 @@ const TRANSPORT: &str = "# Dropped messages and transport errors";
 fn each_reason_for_dropping_messages_has_a_row() {
     let (source, page) = (
         read("src/diagnostics/drop_log.rs") + &read("src/transport/overflow.rs"),
-        read("src/guide/troubleshooting.md"),
+        read("src/reference/troubleshooting.md"),
     );
     let reasons = source.split('"').filter(|it| it.starts_with("dropping "));
     let reasons: Vec<&str> = reasons.collect();
@@ -25,7 +25,7 @@ fn each_reason_has_one_row_and_each_row_one_reason() {
     let source = read("src/diagnostics/no_leader.rs");
     assert!(!source.contains("_ =>"));
     let arms: Vec<&str> = source.split("Self::").skip(1).collect();
-    let page = read("src/guide/troubleshooting.md");
+    let page = read("src/reference/troubleshooting.md");
     let (page, _) = page.split_once(TRANSPORT).expect("the section");
     let rows = page.lines().filter(|line| line.starts_with("| `"));
     let rows: Vec<&str> = rows.filter_map(|row| quoted(row).next()).collect();
@@ -47,7 +47,7 @@ fn each_reason_has_one_row_and_each_row_one_reason() {
 #[test]
 fn each_cause_of_a_missing_connection_has_a_row() {
     let source = read("src/transport/mesh/cause.rs");
-    let page = read("src/guide/troubleshooting.md");
+    let page = read("src/reference/troubleshooting.md");
     let arms: Vec<&str> = source.split("=> (").skip(1).collect();
     assert!(!arms.is_empty());
     for cause in arms.iter().filter_map(|arm| arm.split('"').nth(1)) {

@@ -10,28 +10,28 @@ use crate::plan::{Event, Plan};
 use crate::register::Outage;
 use crate::timeline::{Done, Fault, Key, Lease, Outcome, Span, Timeline, ms};
 
-/// How long the standbys wait for a silent leader (`failover.md`).
+/// How long the standbys wait for a silent leader (`how_it_works.md`).
 pub(crate) const PROMISE: Duration = ms(500);
 
-/// The same, after stalls or late answers (`failover.md`).
+/// The same, after stalls or late answers (`src/config.md`).
 const LONGEST_PROMISE: Duration = ms(8_000);
 
-/// How long a silent owner keeps its shares, and a new leader waits for owners that it does not know (`shares.md`).
+/// How long a silent owner keeps its shares, and a new leader waits for owners that it does not know (`src/replica/shares.md`).
 pub(crate) const HOLD: Duration = ms(2_000);
 
-/// How long the job runs at least in an outage of the register (`registers.md`).
+/// How long the job runs at least in an outage of the register (`deploy.md`).
 pub(crate) const OUTAGE_TOLERANCE: Duration = ms(16_900);
 
-/// The longest failover, after the leader and all standbys were lost (`registers.md`).
+/// The longest failover, after the leader and all standbys were lost (`deploy.md`).
 pub(crate) const LIFETIME: Duration = ms(30_000);
 
-/// How often a replica that hears no leader reads the register (`registers.md`).
+/// How often a replica that hears no leader reads the register (`replica_details.md`).
 pub(crate) const POLL: Duration = ms(5_000);
 
-/// How often a replica that is neither the leader nor a standby retries in an outage, at least (`registers.md`).
+/// How often a replica that is neither the leader nor a standby retries in an outage, at least (`replica_details.md`).
 pub(crate) const RETRY: Duration = ms(10_000);
 
-/// How long a replica waits at most for an answer of the register (`registers.md`).
+/// How long a replica waits at most for an answer of the register (`replica_details.md`).
 pub(crate) const OPERATION_TIMEOUT: Duration = ms(8_400);
 
 /// How long the service may take to be back at full strength after a disturbance, with standbys and an owner for each share.
@@ -43,7 +43,7 @@ pub(crate) struct Judge<'a> {
 }
 
 impl Judge<'_> {
-    /// A planned handover takes a few round trips, and a write to the register (`failover.md`, `registers.md`).
+    /// A planned handover takes a few round trips, and a write to the register (`how_it_works.md`, `deploy.md`).
     pub(crate) fn handover(&self) -> Duration {
         let access = self.plan.access;
         let requests = access.login + (self.plan.register_latency + access.max_distance()) * 6;
@@ -103,7 +103,7 @@ impl Judge<'_> {
         allowed
     }
 
-    /// Work on all shares stops if every replica that the leader can reach reports itself unfit (`shares.md`).
+    /// Work on all shares stops if every replica that the leader can reach reports itself unfit (`src/replica/shares.md`).
     fn pauses_without_fit_replica(&self, key: Key) -> Vec<Span> {
         let lives = &self.timeline.lives;
         let fit = lives.iter().flat_map(|(pid, life)| {
@@ -123,7 +123,7 @@ impl Judge<'_> {
         pauses.map(|it| it.extended(SETTLING)).collect()
     }
 
-    /// An unfit replica gets no share. But it keeps one whose work succeeds until a write shows that the register is up (`shares.md`).
+    /// An unfit replica gets no share. But it keeps one whose work succeeds until a write shows that the register is up (`src/replica/shares.md`).
     fn time_without_share(&self, process: Pid, key: Key, unfit: Span) -> Option<Span> {
         let has_failed = |it: &Done| {
             it.outcome == Outcome::Failed && matches!(it.subject, Subject::ShareJob | Subject::Load)
@@ -153,7 +153,7 @@ impl Judge<'_> {
         waits
     }
 
-    /// If a follower releases a share before it has heard that the leader is gone, the next leader waits for an unknown owner (`shares.md`).
+    /// If a follower releases a share before it has heard that the leader is gone, the next leader waits for an unknown owner (`src/replica/shares.md`).
     fn pauses_between_leaders(&self, key: Key) -> Vec<Span> {
         let leaders = self.timeline.leases_of(None);
         let leaders: Vec<_> = leaders.map(|(id, it)| (id.0, it.span)).collect();
@@ -185,7 +185,7 @@ impl Judge<'_> {
         record.is_some_and(|it| it.standbys.contains(&process))
     }
 
-    /// The longest promise at this time. It grows after a delay, for 15 s after a single one, and for three minutes after several (`failover.md`).
+    /// The longest promise at this time. It grows after a delay, for 15 s after a single one, and for three minutes after several (`src/config.md`).
     pub(crate) fn promise(&self, at: Duration) -> Duration {
         let delays = self.timeline.faults.iter().filter(|it| it.is_delay());
         let ends: Vec<_> = (delays.filter(|it| it.span.0 < at))
@@ -216,7 +216,7 @@ impl Judge<'_> {
         fault.span.extended(timeout.min(OPERATION_TIMEOUT))
     }
 
-    /// The pause that a fault causes by itself (`failover.md`, `registers.md`, `shares.md`).
+    /// The pause that a fault causes by itself (`how_it_works.md`, `deploy.md`, `src/replica/shares.md`).
     fn pause_after(&self, fault: &Fault, key: Key) -> Option<Span> {
         let Span(began, ended) = self.effect(fault);
         let owns = |key, span| {
@@ -227,7 +227,7 @@ impl Judge<'_> {
         let hold = HOLD * u32::from(key.is_some());
         let failover =
             Span::at(began).extended(promise * u32::from(leads) + hold + self.handover());
-        // Until the victim has been silent for a promise, a share that moves can be assigned to it (`shares.md`). A share that was
+        // Until the victim has been silent for a promise, a share that moves can be assigned to it (`src/replica/shares.md`). A share that was
         // released just before the fault is still on its way, to the leader and from there to its next owner.
         let latency = self.plan.latency;
         let unnoticed = Span(began.saturating_sub(latency * 2), began + PROMISE + latency);
@@ -252,7 +252,7 @@ impl Judge<'_> {
     }
 
     /// A replica that has lost the register hands over as planned, but its lease can end before the drain timeout. For the leadership,
-    /// that happens as in an outage. Shares are renewed only for a while by a new leader that the replica cannot confirm (`registers.md`).
+    /// that happens as in an outage. Shares are renewed only for a while by a new leader that the replica cannot confirm (`deploy.md`).
     fn drains_without_register(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let Span(began, ended) = self.effect(fault);
         let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span.0);
@@ -271,7 +271,7 @@ impl Judge<'_> {
             .collect()
     }
 
-    /// While the record names no replica that can act, the others wait for its lifetime. If it is free, they need only read it (`registers.md`).
+    /// While the record names no replica that can act, the others wait for its lifetime. If it is free, they need only read it (`deploy.md`).
     pub(crate) fn pauses_without_standby(&self) -> Vec<Span> {
         let timeline = self.timeline;
         let outages = timeline.faults.iter().filter(|it| it.victim.is_none());
@@ -319,7 +319,7 @@ impl Judge<'_> {
         allowed
     }
 
-    /// A pause of the leadership ends with a write. If an outage begins before that, the pause continues (`registers.md`).
+    /// A pause of the leadership ends with a write. If an outage begins before that, the pause continues (`deploy.md`).
     fn until_writable(&self, pause: Span, key: Key) -> Span {
         let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span);
         let gaps = self.timeline.service.without(leaders);
@@ -329,7 +329,7 @@ impl Judge<'_> {
         Span(pause.0, resumed_at.map_or(pause.1, |at| at.max(pause.1)))
     }
 
-    /// A replica that is no standby retries slowly, so a fault of the register lengthens each wait for its read (`registers.md`).
+    /// A replica that is no standby retries slowly, so a fault of the register lengthens each wait for its read (`replica_details.md`).
     pub(crate) fn with_retries(&self, wait: Span) -> Span {
         let faults = (self.timeline.faults.iter()).filter(|it| it.hits_only_register());
         let retries = faults.map(|it| self.effect(it).extended(RETRY));
@@ -356,7 +356,7 @@ impl Judge<'_> {
             .collect()
     }
 
-    /// The time in which the register keeps a new replica from joining (`registers.md`). It gives up on its first read after a second.
+    /// The time in which the register keeps a new replica from joining (`replica_details.md`). It gives up on its first read after a second.
     pub(crate) fn joining(&self, process: Pid) -> Span {
         let mut joining = Span::at(self.timeline.lives[&process].started_at);
         let faults = (self.timeline.faults.iter()).filter(|it| it.hits_only_register());
@@ -404,7 +404,7 @@ impl Judge<'_> {
         life.without(faults.map(|it| self.effect(it)))
     }
 
-    /// While replicas differ in their number of shares, each stop can pause all shares until the slowest work has finished (`shares.md`).
+    /// While replicas differ in their number of shares, each stop can pause all shares until the slowest work has finished (`src/replica/shares.md`).
     fn pauses_for_another_count(&self) -> Vec<Span> {
         let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span.0);
         let longest = self.plan.longest_drain_timeout();

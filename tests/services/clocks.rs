@@ -1,4 +1,4 @@
-//! Plans with a wrong clock or a true suspend, and the promise that one wrong clock makes no run early (`schedules.md`).
+//! Plans with a wrong clock or a true suspend, and the promise that one wrong clock makes no run early (`src/replica/schedule.md`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};

@@ -8,10 +8,10 @@ use crate::plan::Event;
 use crate::register::Outage;
 use crate::timeline::{Fault, Key, Lease, Span, Stored, ms};
 
-/// How long after its first failed write a leader hands over to a standby that can write, including the timeout of that write (`registers.md`).
+/// How long after its first failed write a leader hands over to a standby that can write, including the timeout of that write (`replica_details.md`).
 const YIELD: Duration = ms(8_000);
 
-/// How often the leader writes its record during a handover that it could call off (`registers.md`).
+/// How often the leader writes its record during a handover that it could call off (`replica_details.md`).
 const RENEWAL: Duration = ms(2_000);
 
 /// How long a write must have been failing before the leader calls its handover off (`register_election.md`).
@@ -26,7 +26,7 @@ const READ_TIMEOUT: Duration = ms(1_000);
 /// The slowest takeover that the leases of the shares outlast (`replica_details.md`).
 const SHARES_OUTLAST: Duration = ms(1_500);
 
-/// How long a handover pauses the job if the register limits its writes without saying so (`limits.md`).
+/// How long a handover pauses the job if the register limits its writes without saying so (`src/register.md`).
 const THROTTLED_HANDOVER: Duration = ms(3_000);
 
 impl Judge<'_> {
@@ -47,7 +47,7 @@ impl Judge<'_> {
     }
 
     /// If the fault of a replica meets another one or a handover, each step of either can hit the next leader or owner, and so costs a
-    /// failover of its own (`failover.md`, `shares.md`).
+    /// failover of its own (`how_it_works.md`, `src/replica/shares.md`).
     fn repeated_failovers(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let own = self.effect(fault);
         let faults = self.other_faults(fault);
@@ -67,7 +67,7 @@ impl Judge<'_> {
         allowed
     }
 
-    /// "When the register is down" in `registers.md` lists the events after which the work needs a write to go on. Nothing else may pause it.
+    /// "When the register is down" in `deploy.md` lists the events after which the work needs a write to go on. Nothing else may pause it.
     /// The write succeeds when the fault ends or, if only one replica has lost the register, when another one has taken its place.
     fn waits_for_write(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let own = self.effect(fault);
@@ -262,7 +262,7 @@ impl Judge<'_> {
         })
     }
 
-    /// Faults of the register that overlap, or follow each other closely, are one outage, which the job survives for 17 s (`registers.md`).
+    /// Faults of the register that overlap, or follow each other closely, are one outage, which the job survives for 17 s (`deploy.md`).
     fn longer_outages(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let (own, hold) = (self.effect(fault), HOLD * u32::from(key.is_some()));
         let others = self

@@ -17,7 +17,7 @@ pub(crate) fn add(mut plan: Plan) -> Plan {
     let rng = &mut Rng::seed_from_u64(plan.seed.rotate_left(32) ^ 2);
     match rng.random_range(0..5) {
         0 => want_handover(rng, &mut plan),
-        // A job survives the failure of a standby only if the register responds within about 100 ms (`registers.md`).
+        // A job survives the failure of a standby only if the register responds within about 100 ms (`deploy.md`).
         1 => plan.access = access(rng, 30, 20),
         _ => {}
     }

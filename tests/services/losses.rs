@@ -11,7 +11,7 @@ use crate::timeline::{Done, Key, Lease, LeaseId, Outcome, Span, Timeline, ms};
 /// The longest pause before a failed save is retried.
 const MAX_RETRY_PAUSE: Duration = ms(2_010);
 
-/// For how long saves may fail before requests wait, with an interval of at most that time (`state.md`).
+/// For how long saves may fail before requests wait, with an interval of at most that time (`src/serving/stateful.md`).
 const GRACE: Duration = ms(10_000);
 
 /// A save may take this long, or the drain timeout if that is longer.

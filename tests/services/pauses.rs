@@ -103,7 +103,7 @@ impl Judge<'_> {
                 Subject::CarelessJob | Subject::Load => true,
                 // A run is told to finish up to three quarters of the drain timeout before the other work.
                 Subject::Schedule => lease.drained_at.is_some_and(|it| at.0 >= it + limit / 5),
-                // A periodic save is cancelled if it hangs, and yields to a handover or to a lease that runs low (`state.md`).
+                // A periodic save is cancelled if it hangs, and yields to a handover or to a lease that runs low (`src/serving/stateful.md`).
                 Subject::State if at.0 < lease.span.1 => {
                     let mut expiries = self.timeline.expiries.iter();
                     it.span.length() >= SAVE_TIME

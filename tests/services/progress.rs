@@ -134,7 +134,7 @@ impl Judge<'_> {
         span.without(work).into_iter().map(Span::length).sum()
     }
 
-    /// Without a fault, an unfit replica drains its shares after two writes of the leader, which may change meanwhile (`shares.md`).
+    /// Without a fault, an unfit replica drains its shares after two writes of the leader, which may change meanwhile (`src/replica/shares.md`).
     pub(crate) fn find_kept_share(&self) -> Option<Violation> {
         let timeline = self.timeline;
         let faults = || {

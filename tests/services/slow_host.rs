@@ -1,4 +1,4 @@
-//! Plans in which the leader's host degrades, and the promise that the job leaves that host (`failover.md`).
+//! Plans in which the leader's host degrades, and the promise that the job leaves that host (`src/config.md`).
 
 use std::time::Duration;
 

@@ -87,7 +87,7 @@ impl<I: Id> Leadership<I> {
     ///
     /// **Each attempt has its own fencing token**, because a request of the failed attempt may still be in flight. Getting a new token
     /// takes a few round trips, and does not change the leader. All jobs of the node share the token, so the other jobs are told to
-    /// finish, as in a planned handover, and then restart. [Scheduled runs](crate::guide::schedules) in progress are not interrupted: the retry waits for them.
+    /// finish, as in a planned handover, and then restart. [Scheduled runs](crate::guide::divide_work#run-a-job-on-a-schedule) in progress are not interrupted: the retry waits for them.
     /// It also waits for runs that start in the meantime, but then holds back further runs, so that overlapping runs cannot starve it.
     ///
     /// After three [failures in a row](Leadership#which-failures-count), the node hands leadership over to another fit node. It counts as fit again one minute after its

@@ -56,7 +56,7 @@ impl SessionLimits {
         self
     }
 
-    /// Sets the latest version of the [rules](crate::guide::replicated_log#change-the-rules) that this release
+    /// Sets the latest version of the [rules](crate::guide::replicated_state#change-the-rules) that this release
     /// supports. An entry or a snapshot with newer rules is an error. The default is 0. This is the only limit that may
     /// differ between nodes.
     pub fn rules(mut self, newest: u32) -> Self {

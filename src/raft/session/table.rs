@@ -140,7 +140,7 @@ impl Sessions {
         })
     }
 
-    /// Returns the version of the active [rules](crate::guide::replicated_log#change-the-rules), under which the next
+    /// Returns the version of the active [rules](crate::guide::replicated_state#change-the-rules), under which the next
     /// command must run.
     #[must_use]
     pub fn rules(&self) -> u32 {

@@ -20,7 +20,7 @@ impl ReplicaConfig {
     /// initialized with an empty value, and after the leader has died together with all its standbys. If the replicas
     /// cannot reach each other, every failover after a crash takes a full lifetime, so choose a short one in that case.
     ///
-    /// [The guide](crate::guide::registers#when-the-register-is-down) covers outages, and changing the lifetime of a running service.
+    /// [The guide](crate::guide::deploy#when-the-register-is-down) covers outages, and changing the lifetime of a running service.
     pub fn lifetime(mut self, lifetime: Duration) -> Self {
         self.lifetime = Some(lifetime);
         self

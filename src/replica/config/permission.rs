@@ -79,10 +79,10 @@ impl ReplicaConfig {
     /// Give today's date, such as `2027-01-04`, which is valid from the day before until the day after, in UTC. For tests and
     /// throwaway data, give `always`.
     ///
-    /// - Replicated state [founds an empty cluster](crate::guide::replicated_cluster#found-a-cluster) only if one node has a valid setting.
+    /// - Replicated state [founds an empty cluster](crate::guide::replicated_state#found-a-cluster) only if one node has a valid setting.
     ///   So does any other log that is built from these settings with [`parts`](Self::parts).
     /// - A replica that starts with a valid setting and finds no value in its register skips the
-    ///   [first wait](crate::guide::registers#start-scale-and-stop).
+    ///   [first wait](crate::guide::deploy#start-scale-and-stop).
     ///
     /// Never compute the date in a start script. With a valid setting, unmounted volumes give an empty state, and a register's value
     /// that is deleted under a running leader gives a second leader.

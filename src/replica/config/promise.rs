@@ -16,7 +16,7 @@ const LONGEST: Duration = Duration::from_secs(60);
 
 impl ReplicaConfig {
     /// Sets how long the other replicas wait for an unresponsive leader before they take over. Defaults to 500 ms. The
-    /// wait is [extended automatically](crate::guide::failover) on an overloaded host or a slow network.
+    /// wait is [extended automatically](crate::Config#overloaded-hosts-and-slow-networks) on an overloaded host or a slow network.
     ///
     /// With a longer promise, the job survives a stall of up to about 80% of the promise, even before any automatic
     /// extension.

@@ -1,4 +1,4 @@
-//! Why a dial has failed, and what the operator can do. Each cause has a row in `src/guide/troubleshooting.md`.
+//! Why a dial has failed, and what the operator can do. Each cause has a row in `src/reference/troubleshooting.md`.
 
 use std::io::{self, ErrorKind};
 

@@ -35,7 +35,7 @@ const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 ///
 /// You supply the connections, usually from an `Acceptor` and a `Dialer` (feature `tcp`), and choose the codec. Pass this
 /// value to [`over`](crate::TinyRaft::over), or to an [`Adapter`](crate::transport::Adapter). The
-/// [guide](crate::guide::transports#your-own-sockets) has a whole program with TCP.
+/// [guide](crate::guide::compose#your-own-sockets) has a whole program with TCP.
 ///
 /// ```
 /// use futures::prelude::*;

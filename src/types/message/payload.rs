@@ -64,7 +64,7 @@ pub enum Queueing<K> {
     /// Sending never waits, so a burst can fill the queue of a healthy peer too. The send still succeeds, but the sink
     /// counts the message as [`overflowed`](crate::transport::Router::overflowed), and logs a rate-limited warning unless
     /// the message [is retransmitted](Payload::is_retransmitted). Messages that must arrive need
-    /// [their own channel](crate::guide::transports#inside-your-own-protocol), or acknowledgements.
+    /// [their own channel](crate::transport#inside-your-own-protocol), or acknowledgements.
     InOrder {
         /// The size of the message in bytes. An estimate is enough.
         bytes: usize,

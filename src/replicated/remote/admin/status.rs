@@ -47,11 +47,11 @@ impl Report {
 pub struct ClusterStatus {
     /// The leader. If it has not answered itself, other nodes have named it.
     pub leader: Option<NodeId>,
-    /// The newest version of the [rules](crate::guide::replicated_log#change-the-rules) that a node knows to be active.
+    /// The newest version of the [rules](crate::guide::replicated_state#change-the-rules) that a node knows to be active.
     pub rules: u32,
     /// The members, and the other nodes in the peer list, sorted by id.
     pub members: Vec<MemberStatus>,
-    /// The value of [`RECOVER_FROM`](crate::guide::replicated_cluster#recover-from-a-lost-majority), if there is no leader and
+    /// The value of [`RECOVER_FROM`](crate::guide::replicated_state#recover-with-the-remaining-logs), if there is no leader and
     /// no majority of the voters has answered with their disks. **The silent voters may only be unreachable**, so check that before you
     /// use it.
     pub recover_from: Option<String>,
@@ -102,7 +102,7 @@ pub enum Role {
     Joining,
     /// A node that the cluster has removed.
     Removed,
-    /// A node that belongs to [another cluster](crate::guide::replicated_cluster#several-clusters-in-one-list) of the same name.
+    /// A node that belongs to [another cluster](crate::replicated#several-clusters-in-one-list) of the same name.
     Foreign,
     /// A silent node, if no node that has answered belongs to a cluster.
     Unknown,

@@ -24,11 +24,13 @@ use crate::transport::mesh::settings::{
 use crate::transport::mesh::sockets::Io;
 use crate::transport::mesh::system::without_delay;
 
+type TimedHandshake<'a, C> = Pin<Box<Timeout<Handshake<'a, C>>>>;
+
 /// A `Stream` of the connections that a listener accepts and that pass your handshake.
 ///
 /// Merge it with a [`Dialer`](super::Dialer), and pass both to
 /// [`Router::from_connections`](crate::transport::Router::from_connections). The
-/// [guide](crate::guide::transports#your-own-sockets) has a whole program.
+/// [guide](crate::guide::compose#your-own-sockets) has a whole program.
 ///
 /// ```
 /// use futures::prelude::*;
@@ -61,7 +63,7 @@ use crate::transport::mesh::system::without_delay;
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing a connection.
 #[must_use = "streams do nothing unless polled"]
 pub struct Acceptor<'a, C> {
-    listener: Listener<Box<dyn Io>, Pin<Box<Timeout<Handshake<'a, C>>>>>,
+    listener: Listener<Box<dyn Io>, TimedHandshake<'a, C>>,
     handshake: Box<dyn FnMut(PeerSocket) -> Handshake<'a, C> + Send + 'a>,
     handshake_timeout: Duration,
     rng: Xoshiro256PlusPlus,

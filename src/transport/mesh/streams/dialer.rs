@@ -46,7 +46,7 @@ use peer::{DialContext, DialedPeer};
 /// - **Logs.** A failed handshake and an unexpected id are logged at `WARN`, once when they start and once when they have
 ///   cleared. A peer that is unreachable or does not answer in time is logged once at `INFO`. So is a peer whose connections keep closing right after the
 ///   handshake, with reminders at growing intervals.
-/// - **Absent peers.** A peer that stays unreachable, or whose connections keep closing, gets the same [warnings](crate::guide::troubleshooting#connections-and-credentials)
+/// - **Absent peers.** A peer that stays unreachable, or whose connections keep closing, gets the same [warnings](crate::reference::troubleshooting#connections-and-credentials)
 ///   as in a `Mesh`, except those about the listener.
 ///   If `Connections` polls the dialer, peers from a register get no warning, and a peer that has dialed this node is not absent.
 ///   Outside `Connections`, the dialer cannot see incoming connections, so it also warns about such a peer. Dial only the peers that

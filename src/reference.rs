@@ -18,7 +18,7 @@
     reason = "product names such as MySQL are not code"
 )]
 
-use crate::guide::{page, text};
+use crate::guide::page;
 
 page!(reference / alerts);
 page!(reference / fencing);

@@ -75,7 +75,7 @@ spec:
           labelSelector:
             matchLabels:
               app: bank
-      terminationGracePeriodSeconds: 35 # This must exceed the sleep below plus BANK_DRAIN_TIMEOUT, which is 20 s by default.
+      terminationGracePeriodSeconds: 40 # The sleep below, BANK_DRAIN_TIMEOUT (20 s by default), and 15 s for the last requests and digest.
       containers:
         - name: bank
           image: localhost/bank:0.1.0

@@ -204,6 +204,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         relaying.is_stop_deferred
     }
 
+    /// When a deferred stop no longer waits for the relay.
+    pub(super) fn stop_deadline(&self) -> Option<Instant> {
+        let relaying = self.relaying.as_ref().filter(|it| it.is_stop_deferred)?;
+        relaying.relay.closes_at()
+    }
+
     /// Whether a stopping node's drain is over. If it is elected again to answer its last requests, it must not restart its job.
     pub(super) fn has_drained(&self) -> bool {
         self.relaying.as_ref().is_some_and(|it| it.has_begun_drain)

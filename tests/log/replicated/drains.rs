@@ -155,7 +155,7 @@ async fn a_leader_without_requests_ends_with_its_drain() {
 async fn a_leader_without_a_quorum_waits_five_seconds_for_its_requests_unless_it_is_stopped_again()
 {
     for (second_stop, end) in [
-        (None, 5_000..6_000),
+        (None, 5_000..5_300),
         (Some(20), 20..50),
         (Some(900), 900..930),
     ] {

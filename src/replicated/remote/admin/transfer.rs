@@ -103,7 +103,11 @@ impl Admin {
             let answers = self.survey(self.search_time(), is_wanted).await?;
             // The successor may be unlisted or out of reach, or serve no operators.
             let is_silent = reports(&answers).all(|(_, it)| it.id != *successor);
-            let is_named = |it: &Report| is_silent && it.leader.as_ref() == Some(successor);
+            // A follower that has missed an election may still name the successor from an earlier term.
+            let newest = reports(&answers).map(|(_, it)| it.term).max();
+            let is_named = |it: &Report| {
+                is_silent && Some(it.term) == newest && it.leader.as_ref() == Some(successor)
+            };
             match reports(&answers).find(|(_, it)| it.has_lease || is_named(it)) {
                 Some((_, it)) if it.leader.as_ref() == Some(successor) => return Ok(()),
                 Some((_, it)) => {

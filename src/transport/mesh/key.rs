@@ -23,7 +23,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
     ClientConfig, CommonState, ConnectionCommon, DigitallySignedStruct, DistinguishedName, Error,
-    InvalidMessage, PeerIncompatible, ServerConfig, SignatureScheme,
+    InvalidMessage, NamedGroup, PeerIncompatible, ServerConfig, SignatureScheme,
 };
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
 
@@ -77,7 +77,11 @@ impl Key {
             .with_client_cert_verifier(Arc::<AnyKey>::clone(&any_key))
             .with_cert_resolver(Arc::new(resolver));
         server.send_tls13_tickets = 0;
-        let mut client = ClientConfig::builder_with_provider(provider)
+        // If it is offered, rustls chooses P-384, which takes ring several times as long as the rest of the handshake. X25519 is as strong
+        // as these keys, and every release accepts it.
+        let mut provider = Arc::unwrap_or_clone(provider);
+        (provider.kx_groups).retain(|group| group.name() == NamedGroup::X25519);
+        let mut client = ClientConfig::builder_with_provider(provider.into())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(any_key)

@@ -251,3 +251,28 @@ async fn a_client_learns_the_active_rules_and_not_the_newest_known_ones() {
         node.run(pending::<()>(), ask).await.unwrap();
     }
 }
+
+/// With P-384, which rustls would choose, a handshake takes a node several times as long.
+#[tokio::test]
+async fn a_client_offers_only_x25519() {
+    use tokio::io::AsyncReadExt;
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let client = RemoteClient::<Bank>::new("bank", [address], CLIENT_SECRET).unwrap();
+    let client = client.with_timeout(PATIENCE);
+    let hello = async {
+        let (mut socket, mut header) = (listener.accept().await.unwrap().0, [0; 3]);
+        socket.read_exact(&mut header).await.unwrap();
+        let mut hello = vec![0; socket.read_u16().await.unwrap().into()];
+        socket.read_exact(&mut hello).await.unwrap();
+        hello
+    };
+    let hello = tokio::select! {
+        hello = hello => hello,
+        rules = client.rules() => panic!("{rules:?}"),
+    };
+    // The extension `supported_groups`, two lengths, and the group.
+    let groups = b"\x00\x0a\x00\x04\x00\x02\x00\x1d";
+    assert!(hello.windows(groups.len()).any(|it| it == groups));
+}

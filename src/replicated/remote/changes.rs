@@ -1,7 +1,7 @@
 //! [`RemoteClient::changes`]: a stream of a query's replies, made of one long poll after the other.
 //!
 //! Each poll is a linearizable read that begins after the previous reply has arrived, so the stream never goes back, whichever node
-//! serves it. Only the consumer's demand starts a poll, so nothing piles up in a node or a socket.
+//! serves it. Only the consumer's demand starts a poll, and a poll has at most a few small replies, so nothing piles up in a node.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::feeds::{Feeds, Outcome, Watcher};
@@ -87,16 +87,10 @@ impl Watchers {
         sends_keepalives: &AtomicBool,
     ) -> Result<Option<Bytes>, RequestError> {
         let query = check_len("watched query", query, MAX_WATCHED_QUERY)?;
-        let Ok(_place) = self.places.try_acquire() else {
-            self.has_refused.store(true, Relaxed);
-            return Err(RequestError::Unavailable(self.full()));
-        };
+        let _place = self.take_place()?;
         // A node without a majority stays silent here, so its watchers leave.
         handle.confirm(handle.deadline()).await?;
-        let (reply, mut outcome) = oneshot::channel();
-        let sent = self.arrivals.send(Watcher { query, seen, reply }).await;
-        sent.map_err(|_| RequestError::Stopped)?;
-        let mut wait = WATCH_WAIT;
+        let (mut outcome, mut wait) = (self.enter(query, seen).await?, WATCH_WAIT);
         loop {
             if let Ok(outcome) = timeout(wait, &mut outcome).await {
                 return outcome.unwrap_or(Err(RequestError::Stopped)).map(Some);
@@ -108,6 +102,34 @@ impl Watchers {
             sends_keepalives.store(true, Relaxed);
             wait = KEEPALIVE_INTERVAL;
         }
+    }
+
+    /// Waits for the reply after `last`, which this node has sent in the same poll. That needs no confirmation, because the node's state
+    /// never goes back.
+    pub(super) async fn next_change(&self, query: Bytes, last: &[u8]) -> Option<Bytes> {
+        let (_place, seen) = (
+            self.take_place().ok()?,
+            Tag::from_le_bytes(*last.last_chunk()?),
+        );
+        self.enter(query, Some(seen)).await.ok()?.await.ok()?.ok()
+    }
+
+    fn take_place(&self) -> Result<SemaphorePermit<'_>, RequestError> {
+        self.places.try_acquire().map_err(|_| {
+            self.has_refused.store(true, Relaxed);
+            RequestError::Unavailable(self.full())
+        })
+    }
+
+    /// Hands a poll to the loop.
+    async fn enter(
+        &self,
+        query: Bytes,
+        seen: Option<Tag>,
+    ) -> Result<oneshot::Receiver<Outcome>, RequestError> {
+        let (reply, outcome) = oneshot::channel();
+        let sent = self.arrivals.send(Watcher { query, seen, reply }).await;
+        sent.map(|()| outcome).map_err(|_| RequestError::Stopped)
     }
 
     /// Runs the watched queries until the state machine has ended. If the future is dropped, all polls fail at once.

@@ -17,7 +17,7 @@ use streamraft::replicated::{
 use support::folder::Folder;
 use support::program::in_own_process;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::serving;
 use super::nodes::{CLIENT_SECRET, PATIENCE, Running, alone, cluster, stop_all};
@@ -113,6 +113,7 @@ async fn a_watcher_gets_the_current_reply_and_then_only_changes() {
         for count in [30, 40, 50] {
             counter.write(count).await.unwrap();
         }
+        sleep(ms(2)).await;
         assert_eq!(next_count(&mut tens).await, 5, "a slow consumer skips");
     })
     .await;
@@ -327,6 +328,74 @@ async fn a_refused_query_yields_its_cause_and_disturbs_no_other() {
     stop_all([node, updated]).await;
 }
 
+/// The variant, the query `Count`, and the tag of the reply that the client has.
+fn poll_request(seen: Option<u64>) -> Vec<u8> {
+    postcard::to_vec(&(5_u8, &b"\xa5Count"[..], seen)).unwrap()
+}
+
+/// The reply in a node's next response, without its tag.
+async fn receive_reply(node: &mut Socket) -> Option<Vec<u8>> {
+    type Response = (String, Option<String>, Result<Option<Vec<u8>>, ()>);
+    let (.., reply): Response = postcard::from_bytes(&node.receive().await).unwrap();
+    reply.unwrap().map(|it| it[..it.len() - 8].to_vec())
+}
+
+#[tokio::test]
+async fn one_poll_gets_several_changes_but_at_most_sixteen() {
+    if !in_own_process(256) {
+        return;
+    }
+    with_counter(async |address, counter| {
+        let (mut node, deadline) = (Socket::dial(address).await, Instant::now() + PATIENCE);
+        let mut replies = 0;
+        // On a loaded machine, the poll's time can run out first.
+        while replies < 16 && Instant::now() < deadline {
+            replies = 0;
+            counter.write(0).await.unwrap();
+            node.send(&poll_request(None)).await;
+            while let Some(reply) = receive_reply(&mut node).await {
+                assert_eq!(reply, [0x81, 0, replies]);
+                replies += 1;
+                counter.write(replies.into()).await.unwrap();
+            }
+        }
+        assert_eq!(replies, 16);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn quick_and_slow_consumers_follow_a_stream_of_writes() {
+    if !in_own_process(256) {
+        return;
+    }
+    support::clock::ignore_stalls();
+    with_counter(async |address, counter| {
+        let follow = async |pause: Option<Duration>| {
+            let mut counts = client::<Counter>(&[address]).changes(Query::Count);
+            let mut last = next_count(&mut counts).await;
+            while last < 100 {
+                let mut oldest = last + 1;
+                if let Some(pause) = pause {
+                    sleep(pause).await;
+                    oldest = oldest.max(counter.read(|it| it.0).await.unwrap());
+                }
+                last = next_count(&mut counts).await;
+                assert!(last >= oldest, "{last} is older than {oldest}");
+            }
+        };
+        let writes = async {
+            for count in 1..=100 {
+                counter.write(count).await.unwrap();
+                sleep(ms(1)).await;
+            }
+        };
+        let pauses = [None, Some(ms(10)), Some(ms(1_100))];
+        tokio::join!(join_all(pauses.map(follow)), writes);
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn polls_and_their_responses_keep_their_format() {
     if !in_own_process(256) {
@@ -334,8 +403,7 @@ async fn polls_and_their_responses_keep_their_format() {
     }
     with_counter(async |address, _| {
         let mut node = Socket::dial(address).await;
-        // The variant, the query `Count`, and the tag of the reply that the client has.
-        let poll = |seen: Option<u64>| postcard::to_vec(&(5_u8, &b"\xa5Count"[..], seen)).unwrap();
+        let poll = poll_request;
         node.send(&poll(None)).await;
         let changed = node.receive().await;
         let tag = u64::from_le_bytes(*changed.last_chunk().unwrap());

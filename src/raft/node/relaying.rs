@@ -136,12 +136,6 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         }
     }
 
-    /// A relay that holds its requests is not polled, so its deadline would stay in the past.
-    pub(super) fn relay_deadline(&self) -> Option<Instant> {
-        let relaying = self.relaying.as_ref().filter(|it| !it.is_holding)?;
-        relaying.relay.deadline()
-    }
-
     /// Answers reads, and carries out a stop that has waited for the relay.
     pub(super) fn relay_reads(&mut self, now: Instant, cx: &mut Context<'_>) {
         let standing = self.history().standing;

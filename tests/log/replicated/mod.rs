@@ -5,7 +5,6 @@ mod admin;
 mod any_value;
 mod backup_files;
 mod backups;
-mod batching;
 mod bulk;
 mod bursts;
 mod callbacks;

@@ -19,6 +19,9 @@ use crate::replicated::{Queryable, RequestError, answer, document};
 /// The pause after an error, so that a consumer that only logs errors does not spin.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 
+/// A consumer that is busy for longer gets one reply per poll. Further ones would be outdated, and the node would run its query in vain.
+const MAX_CONSUMER_PAUSE: Duration = Duration::from_millis(1);
+
 impl<T: Queryable> RemoteClient<T> {
     /// Returns a stream of the replies to a query: first the current one, and then each one that differs from the previous one.
     ///
@@ -52,7 +55,7 @@ impl<T: Queryable> RemoteClient<T> {
     /// - **Order.** The first reply includes every write that had completed before the first poll. No reply comes from an older state
     ///   than the previous one, even on another node, unless the cluster itself has lost writes in a restore or a recovery. A
     ///   node whose state [differs](crate::guide::replicated_cluster#replicas-that-differ) serves it until the next comparison.
-    /// - **Skipped values.** Changes that follow each other quickly, or happen while the stream is not polled, are merged. So the stream
+    /// - **Skipped values.** Changes that follow each other quickly, or happen while the consumer is busy, can be merged. So the stream
     ///   is [not an event log](crate::replicated::ReplicatedHandle::changes).
     /// - **Failures.** The stream stays at one node, and moves to the next address within 3 s if that node is frozen or has lost its
     ///   majority. If no node serves it for the client's [timeout](Self::with_timeout) plus 2 s, it yields an error. A query that
@@ -78,6 +81,7 @@ impl<T: Queryable> RemoteClient<T> {
             timeout: self.timeout,
             query: query.and_then(|it| check_len("watched query", it, MAX_WATCHED_QUERY)),
             seen: None,
+            replied_at: None,
             has_failed: false,
         };
         Box::pin(stream::unfold(
@@ -104,6 +108,7 @@ struct Watcher {
     query: Result<Bytes, RequestError>,
     /// The tag of the last reply.
     seen: Option<Tag>,
+    replied_at: Option<Instant>,
     has_failed: bool,
 }
 
@@ -126,13 +131,18 @@ impl Watcher {
         let limit = self.timeout + 2 * WATCH_WAIT;
         let (mut deadline, mut was_late) = (Instant::now() + limit, false);
         let mut refusals = 0;
+        let keeps_up = (self.replied_at.take()).is_some_and(|it| it.elapsed() < MAX_CONSUMER_PAUSE);
         loop {
             let (query, seen) = (self.query.clone()?, self.seen);
             let call = Call::begin(Arc::clone(&self.shared), self.timeout, deadline);
-            match call.read(Request::Watch { query, seen }).await {
+            let request = match keeps_up {
+                true => Request::Follow { query, seen },
+                false => Request::Watch { query, seen },
+            };
+            match call.read(request).await {
                 Ok(mut reply) if reply.len() >= size_of::<Tag>() => {
                     let mut tag = reply.split_off(reply.len() - size_of::<Tag>());
-                    self.seen = Some(tag.get_u64_le());
+                    (self.seen, self.replied_at) = (Some(tag.get_u64_le()), Some(Instant::now()));
                     return Ok(reply);
                 }
                 Ok(_) if seen.is_some() => (was_late, refusals) = (false, 0),

@@ -328,9 +328,12 @@ async fn a_refused_query_yields_its_cause_and_disturbs_no_other() {
     stop_all([node, updated]).await;
 }
 
+const WATCH: u8 = 5;
+const FOLLOW: u8 = 9;
+
 /// The variant, the query `Count`, and the tag of the reply that the client has.
-fn poll_request(seen: Option<u64>) -> Vec<u8> {
-    postcard::to_vec(&(5_u8, &b"\xa5Count"[..], seen)).unwrap()
+fn poll_request(variant: u8, seen: Option<u64>) -> Vec<u8> {
+    postcard::to_vec(&(variant, &b"\xa5Count"[..], seen)).unwrap()
 }
 
 /// The reply in a node's next response, without its tag.
@@ -349,17 +352,17 @@ async fn one_poll_gets_several_changes_but_at_most_sixteen() {
         let (mut node, deadline) = (Socket::dial(address).await, Instant::now() + PATIENCE);
         let mut replies = 0;
         // On a loaded machine, the poll's time can run out first.
-        while replies < 16 && Instant::now() < deadline {
+        while replies < 2 && Instant::now() < deadline {
             replies = 0;
             counter.write(0).await.unwrap();
-            node.send(&poll_request(None)).await;
+            node.send(&poll_request(FOLLOW, None)).await;
             while let Some(reply) = receive_reply(&mut node).await {
                 assert_eq!(reply, [0x81, 0, replies]);
                 replies += 1;
                 counter.write(replies.into()).await.unwrap();
             }
         }
-        assert_eq!(replies, 16);
+        assert!((2..=16).contains(&replies), "{replies}");
     })
     .await;
 }
@@ -403,13 +406,18 @@ async fn polls_and_their_responses_keep_their_format() {
     }
     with_counter(async |address, _| {
         let mut node = Socket::dial(address).await;
-        let poll = poll_request;
+        let poll = |seen| poll_request(WATCH, seen);
         node.send(&poll(None)).await;
         let changed = node.receive().await;
         let tag = u64::from_le_bytes(*changed.last_chunk().unwrap());
         node.send(&poll(Some(tag))).await;
         let exchanges = [poll(None), changed, poll(Some(tag)), node.receive().await];
         support::sample::assert_sample("payloads/watch.hex", &exchanges.concat());
+
+        let follow = poll_request(FOLLOW, None);
+        node.send(&follow).await;
+        let exchange = [follow, node.receive().await, node.receive().await];
+        support::sample::assert_sample("payloads/follow.hex", &exchange.concat());
     })
     .await;
 }

@@ -2,15 +2,39 @@
 
 use std::sync::Arc;
 
+use super::Machine;
+use super::digests::{self, Effort};
 use crate::raft::history::{Checkpoint, Digest, Mismatch};
 use crate::replica::config::invalid_setting;
 use crate::replica::config::parse::entries;
 use crate::replica::{ReplicaConfig, ReplicaError};
+use crate::replicated::StateMachine;
 use crate::replicated::stored::undecodable;
+use crate::types::id::Id;
 
 const FIELD: &str = "accept_mismatch";
 
 const NONDETERMINISM: &str = "`apply` is not deterministic, as when it reads the clock or a setting, or sums floats in the order of a hash map";
+
+impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
+    /// Fails if the entry at `applied` is that of the checkpoint, and the state is another one. It can leave the state locked.
+    pub(super) async fn check_replay(&mut self, applied: u64) -> Result<(), String> {
+        let due = self.check.take_if(|it| it.checkpoint.index <= applied);
+        // Without a replayed command, only an edit of the types could have changed the digest.
+        let Some(check) = due.filter(|_| self.last_command > 0) else {
+            return Ok(());
+        };
+        let stored = self.stored.acquire().await;
+        let effort = Effort::Against(Arc::clone(&check.checkpoint));
+        let capture = digests::capture(check.checkpoint.index, &stored.state, effort);
+        let found = capture.finish().await;
+        self.digests.is_always_thorough = check.checkpoint.executable == 0
+            && (found.result.as_ref()).is_ok_and(|it| it.complete != check.checkpoint.complete);
+        check
+            .judge(found.result)
+            .inspect_err(|_| stored.is_broken = true)
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct ReplayCheck {
@@ -21,7 +45,7 @@ pub(super) struct ReplayCheck {
 
 impl ReplayCheck {
     /// Fails if the replayed state is known to be another one.
-    pub(super) fn judge(&self, found: Result<Digest, String>) -> Result<(), String> {
+    fn judge(&self, found: Result<Digest, String>) -> Result<(), String> {
         let (entry, way_out) = (self.checkpoint.index, &self.way_out);
         match found {
             Ok(digest) if digest.agrees_with(&self.checkpoint) => Ok(()),

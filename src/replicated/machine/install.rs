@@ -1,0 +1,40 @@
+//! Replaces the state with a snapshot, from the node's disk at a start or from the leader.
+
+use super::Machine;
+use crate::raft::SnapshotPart;
+use crate::replicated::StateMachine;
+use crate::replicated::stored::Stored;
+use crate::types::id::Id;
+
+impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
+    /// The state has the entries up to `applied`. The stream is already further if this is the last part.
+    pub(super) async fn receive(
+        &mut self,
+        part: &SnapshotPart,
+        applied: u64,
+    ) -> Result<(), String> {
+        if part.offset == 0 {
+            self.incoming.clear();
+            if self.batch_began.is_some() {
+                self.end_batch(applied).await?;
+            }
+        }
+        self.incoming.extend_from_slice(&part.data);
+        if part.end() != part.snapshot.len {
+            return Ok(());
+        }
+        let (snapshot, position) = (std::mem::take(&mut self.incoming), part.snapshot.position);
+        let may_drop = |loss: &str| self.acceptance.check_loss(position.index, &snapshot, loss);
+        let restored = Stored::decode_dropping(&snapshot, position, may_drop);
+        let restored =
+            restored.map_err(|it| format!("snapshot at entry {}: {it}", position.index))?;
+        self.snapshots.on_restored(position.index, snapshot.len());
+        self.check
+            .take_if(|it| it.checkpoint.index <= position.index);
+        self.last_command = 0;
+        self.client.report_rules(&restored.sessions);
+        *self.stored.acquire().await = restored;
+        self.report.has_gap = true;
+        self.end_batch(position.index).await
+    }
+}

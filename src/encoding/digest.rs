@@ -12,21 +12,20 @@ use super::pass::{Observer, Pass};
 /// How many values can be nested, counting each `Some` and each newtype. Serde recurses, so a deeper value could overflow the stack.
 pub(crate) const MAX_LEVELS: usize = 1_024;
 
+/// Chooses a digest that is faster than [`digest`], and must not leave the process.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[cfg_attr(
-    not(feature = "codec"),
-    expect(dead_code, reason = "only documents use the other modes")
-)]
 pub(crate) enum Mode {
-    /// The mode of [`digest`]. The results of the other modes must not leave the process.
-    Stable,
-    /// Tells the same values apart as [`digest`], but is faster for short strings.
+    /// Tells the same values apart as [`digest`].
     Fast,
     /// Also counts the names of types and fields, and the types of scalars. Only they reveal that an untagged enum has come back as
     /// another variant with the same content.
     Strict,
 }
 
+#[cfg_attr(
+    not(feature = "codec"),
+    expect(dead_code, reason = "only documents use these digests")
+)]
 impl Mode {
     /// Returns `None` if the value has more than [`MAX_LEVELS`] levels.
     pub(crate) fn digest<T: Serialize + ?Sized>(self, value: &T) -> Option<u64> {
@@ -35,33 +34,25 @@ impl Mode {
 
     /// Also returns whether the value may have a human-readable form, which the digest does not cover.
     pub(super) fn digest_and_forms<T: Serialize + ?Sized>(self, value: &T) -> (Option<u64>, bool) {
-        let mut pass = Pass::new(OnlyDigest, self, MAX_LEVELS);
-        let digest = pass.value(value).ok().filter(|_| !pass.is_too_deep);
-        (digest, pass.has_two_forms.get())
-    }
-
-    #[inline]
-    pub(super) fn hash(self, bytes: &[u8]) -> u64 {
-        // `crc32fast` is slow for a short input, which it reads byte by byte.
-        if self == Self::Stable || bytes.len() >= 256 {
-            return pair(bytes.len() as u64, crc32fast::hash(bytes).into());
-        }
-        fast_hash(bytes)
-    }
-
-    /// Adds the name of a type or a field to a digest, in the strict mode.
-    #[inline]
-    pub(super) fn named(self, name: &str, digest: u64) -> u64 {
-        match self {
-            Self::Strict => digest.wrapping_add(fast_hash(name.as_bytes())),
-            Self::Stable | Self::Fast => digest,
-        }
+        OnlyDigest::<false>.run(self, value)
     }
 }
 
-struct OnlyDigest;
+struct OnlyDigest<const IS_STABLE: bool>;
 
-impl Observer for OnlyDigest {
+impl<const IS_STABLE: bool> OnlyDigest<IS_STABLE> {
+    fn run<T: Serialize + ?Sized>(self, mode: Mode, value: &T) -> (Option<u64>, bool) {
+        let mut pass = Pass::new(self, mode, MAX_LEVELS);
+        let digest = pass.value(value).ok().filter(|_| !pass.is_too_deep);
+        (digest, pass.has_two_forms.get())
+    }
+}
+
+impl<const IS_STABLE: bool> Observer for OnlyDigest<IS_STABLE> {
+    const IS_STABLE: bool = IS_STABLE;
+
+    type Open = ();
+
     fn fail(&mut self, _: Error) -> Result<u64, Error> {
         Ok(0)
     }
@@ -69,12 +60,12 @@ impl Observer for OnlyDigest {
 
 /// A value that fails to serialize has the digest 0, and so does one that is nested too deeply.
 pub(crate) fn digest<T: Serialize + ?Sized>(value: &T) -> u64 {
-    Mode::Stable.digest(value).unwrap_or_default()
+    OnlyDigest::<true>.run(Mode::Fast, value).0.unwrap_or(0)
 }
 
 /// Whether the value has more than [`MAX_LEVELS`] levels.
 pub(crate) fn is_too_deep<T: Serialize + ?Sized>(value: &T) -> bool {
-    Mode::Stable.digest(value).is_none()
+    OnlyDigest::<true>.run(Mode::Fast, value).0.is_none()
 }
 
 #[inline]
@@ -82,23 +73,49 @@ pub(super) fn pair(first: u64, second: u64) -> u64 {
     mix(mix(first) ^ second)
 }
 
+/// Like [`pair`] with a quarter of its multiplications, for hashes that do not leave the process. For small numbers it is almost
+/// linear, so [`mix`] them before they are added up.
+#[inline]
+pub(super) fn fast_pair(first: u64, second: u64) -> u64 {
+    let (first, second) = (
+        first ^ 0x243f_6a88_85a3_08d3,
+        second ^ 0x9e37_79b9_7f4a_7c15,
+    );
+    let product = u128::from(first).wrapping_mul(second.into());
+    // Without the last term, a factor of 0 would erase the other one.
+    ((product >> 64) as u64 ^ product as u64).wrapping_add(first ^ second)
+}
+
 /// A hash that must not leave the process.
 #[inline]
 pub(super) fn fast_hash(bytes: &[u8]) -> u64 {
-    let last = match bytes.last_chunk() {
-        Some(last) => u64::from_le_bytes(*last),
-        None => (bytes.iter()).fold(0, |word, byte| word << 8 | u64::from(*byte)),
+    let mut sum = (bytes.len() as u64).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mut rest = bytes;
+    while let Some((block, later @ [_, ..])) = rest.split_first_chunk() {
+        let block = u128::from_le_bytes(*block);
+        (sum, rest) = (fast_pair(sum ^ block as u64, (block >> 64) as u64), later);
+    }
+    // Two reads that may overlap cover the last 16 bytes without a loop.
+    let (first, last) = if let Some((first, last)) = rest.first_chunk().zip(rest.last_chunk()) {
+        (u64::from_le_bytes(*first), u64::from_le_bytes(*last))
+    } else if let Some((first, last)) = rest.first_chunk().zip(rest.last_chunk()) {
+        let word = |bytes: &[u8; 4]| u64::from(u32::from_le_bytes(*bytes));
+        (word(first), word(last))
+    } else {
+        let byte = |it: Option<&u8>| it.map_or(0, |it| u64::from(*it));
+        (
+            byte(rest.first()) << 8 | byte(rest.get(1)),
+            byte(rest.last()),
+        )
     };
-    let add = |sum, word: &[u8; 8]| mix(sum ^ u64::from_le_bytes(*word));
-    let len = (bytes.len() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mix(bytes.as_chunks().0.iter().fold(len, add) ^ last)
+    fast_pair(sum ^ first, last)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashMap;
+    use std::collections::{HashMap, HashSet};
 
-    use super::digest;
+    use super::*;
 
     #[test]
     fn small_differences_change_the_digest() {
@@ -109,6 +126,31 @@ mod tests {
         assert_ne!(digest(&vec![0]), digest(&vec![0, 0]));
         assert_ne!(digest(&Some(0)), digest(&None::<u8>));
         assert_ne!(digest("ab"), digest("ba"));
+    }
+
+    #[test]
+    fn the_fast_hash_sees_each_bit_and_the_length() {
+        let mut seen = HashSet::new();
+        for len in 0..70 {
+            assert!(seen.insert(fast_hash(&vec![0; len])));
+            for bit in 0..len * 8 {
+                let mut bytes = vec![0; len];
+                bytes[bit / 8] = 1 << (bit % 8);
+                assert!(seen.insert(fast_hash(&bytes)), "bit {bit} of {len} bytes");
+            }
+        }
+    }
+
+    #[test]
+    fn no_mode_confuses_values_that_consist_of_small_numbers() {
+        for mode in [Mode::Fast, Mode::Strict] {
+            let mut seen = HashSet::new();
+            for [a, b, c, d] in (0..4_096_u16).map(|it| [0, 3, 6, 9].map(|at| it >> at & 7)) {
+                assert!(seen.insert(mode.digest(&(a, b, c, d))));
+                assert!(seen.insert(mode.digest(&HashMap::from([(a, b), (8 + c, d)]))));
+                assert!(seen.insert(mode.digest(&vec![(a, b), (8 + c, d)])));
+            }
+        }
     }
 
     #[test]

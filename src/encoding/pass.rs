@@ -1,13 +1,15 @@
 //! The module's only serde `Serializer`. It computes a [digest](super::digest) of a value, and shows the value's parts to an
 //! [`Observer`] on the way, so that one pass can also encode the value or record its shape.
 
+pub(super) mod pack;
+
 use std::any::type_name;
 use std::cell::Cell;
 
 use serde::de::value::Error;
 use serde::{Deserialize, Serialize, Serializer, ser};
 
-use super::digest::{Mode, pair};
+use super::digest::{Mode, fast_hash, fast_pair, pair};
 use super::mix;
 use Content::{Empty, Other, Signed, Unsigned};
 
@@ -40,8 +42,9 @@ pub(super) enum Content {
     Signed,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Default, PartialEq)]
 pub(super) enum Form {
+    #[default]
     Tuple,
     Struct,
     List,
@@ -53,6 +56,11 @@ pub(super) trait Observer {
     const IS_HUMAN_READABLE: bool = false;
     /// Otherwise the digests mean nothing, and cost almost nothing.
     const NEEDS_DIGESTS: bool = true;
+    /// The digests are those that all releases compute.
+    const IS_STABLE: bool = false;
+
+    /// Its state for one value with parts. The caller keeps that on the stack, where the compiler can leave it in registers.
+    type Open: Default;
 
     /// Where to write the values without parts, as `MessagePack`.
     fn output(&mut self) -> Option<&mut Vec<u8>> {
@@ -63,23 +71,39 @@ pub(super) trait Observer {
     fn scalar(&mut self, _: Content, _: Option<Step<'static>>) {}
 
     /// A value with parts begins. `types` are the names of its type in serde and in Rust.
-    fn open(&mut self, _: Form, _len: Option<usize>, _types: &[Name]) -> Result<(), Error> {
+    fn open(
+        &mut self,
+        _: Form,
+        _len: Option<usize>,
+        _types: [Name; 2],
+    ) -> Result<Self::Open, Error> {
+        Ok(Self::Open::default())
+    }
+
+    /// A part begins. The content of a tuple variant or a struct variant has no Rust type. `Some` and a variant get a new state.
+    fn enter(
+        &mut self,
+        _: &mut Self::Open,
+        _: Step<'static>,
+        _rust_type: Option<Name>,
+    ) -> Result<(), Error> {
         Ok(())
     }
 
-    /// A part begins. The content of a tuple variant or a struct variant has no Rust type.
-    fn enter(&mut self, _: Step<'static>, _rust_type: Option<Name>) -> Result<(), Error> {
-        Ok(())
-    }
+    /// A field of a struct begins. This call comes before `enter`, and has the [`fast_hash`] of the name if the digests are needed.
+    fn declare(&mut self, _: &mut Self::Open, _field: Name, _hash: u64) {}
 
     /// A part ends. `is_literal` if it was passed as an unsized type, as derived code passes names and tags, and no collection can.
-    fn leave(&mut self, _: Step<'static>, _digest: u64, _is_literal: bool) {}
+    fn leave(&mut self, _: &mut Self::Open, _: Step<'static>, _digest: u64, _is_literal: bool) {}
+
+    /// A part has failed, so it gets no `leave`.
+    fn abandon(&mut self, _: &Self::Open, _: Step<'static>) {}
 
     /// A field that `skip_serializing_if` has omitted.
-    fn skip(&mut self, _field: Name) {}
+    fn skip(&mut self, _: &mut Self::Open, _field: Name) {}
 
     /// A value with parts ends. A collection has a Rust type, if serde reveals it.
-    fn close(&mut self, _collection: Option<Name>) -> Result<(), Error> {
+    fn close(&mut self, _: Self::Open, _collection: Option<Name>) -> Result<(), Error> {
         Ok(())
     }
 
@@ -91,7 +115,8 @@ pub(super) trait Observer {
 
 pub(super) struct Pass<O> {
     pub(super) observer: O,
-    mode: Mode,
+    /// All ones if names count, and 0 otherwise. A branch would cost more than the hashes of constant names.
+    name_mask: u64,
     /// The number of open values, including each `Some` and each newtype.
     levels: usize,
     max_levels: usize,
@@ -106,7 +131,7 @@ impl<O: Observer> Pass<O> {
     pub(super) fn new(observer: O, mode: Mode, max_levels: usize) -> Self {
         Self {
             observer,
-            mode,
+            name_mask: if mode == Mode::Strict { u64::MAX } else { 0 },
             levels: 0,
             max_levels,
             rust_type: "",
@@ -115,8 +140,39 @@ impl<O: Observer> Pass<O> {
         }
     }
 
-    /// Returns the digest of the value.
     #[inline]
+    fn pair(first: u64, second: u64) -> u64 {
+        match O::IS_STABLE {
+            true => pair(first, second),
+            false => fast_pair(first, second),
+        }
+    }
+
+    #[inline]
+    fn hash(bytes: &[u8]) -> u64 {
+        // `crc32fast` is slow for a short input, which it reads byte by byte.
+        match O::IS_STABLE || bytes.len() >= 256 {
+            true => long_hash(bytes),
+            false => fast_hash(bytes),
+        }
+    }
+
+    #[inline]
+    fn name_hash(name: Name) -> u64 {
+        match O::NEEDS_DIGESTS && !O::IS_STABLE {
+            true => fast_hash(name.as_bytes()),
+            false => 0,
+        }
+    }
+
+    /// Adds the name of a type to a digest, in the strict mode.
+    #[inline]
+    fn named(&self, name: Name, digest: u64) -> u64 {
+        digest.wrapping_add(Self::name_hash(name) & self.name_mask)
+    }
+
+    /// Returns the digest of the value.
+    #[inline(always)]
     pub(super) fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<u64, Error> {
         if self.levels > self.max_levels {
             self.is_too_deep = true;
@@ -132,17 +188,23 @@ impl<O: Observer> Pass<O> {
     #[inline(always)]
     fn part<T: Serialize + ?Sized>(
         &mut self,
+        open: &mut O::Open,
         step: Step<'static>,
         value: &T,
     ) -> Result<u64, Error> {
-        self.observer.enter(step, Some(type_name::<T>()))?;
-        let digest = self.value(value)?;
+        let digest = match self.observer.enter(open, step, Some(type_name::<T>())) {
+            Ok(()) => self.value(value),
+            Err(error) => Err(error),
+        };
         let is_literal = size_of::<&T>() > size_of::<usize>();
-        self.observer.leave(step, digest, is_literal);
-        Ok(digest)
+        match digest {
+            Ok(digest) => self.observer.leave(open, step, digest, is_literal),
+            Err(_) => self.observer.abandon(open, step),
+        }
+        digest
     }
 
-    #[inline]
+    #[inline(always)]
     fn open(
         &mut self,
         form: Form,
@@ -150,13 +212,17 @@ impl<O: Observer> Pass<O> {
         len: Option<usize>,
         variant: Option<(u32, Name)>,
     ) -> Result<Parts<'_, O>, Error> {
-        let sum = self.mode.named(name, variant.map_or(0, |it| it.0.into()));
-        let variant = variant.map(|(index, name)| Step::Variant(index, name));
-        if let Some(step) = variant {
-            self.observer.enter(step, None)?;
+        let sum = self.named(name, variant.map_or(0, |it| it.0.into()));
+        let mut variant =
+            variant.map(|(index, name)| (Step::Variant(index, name), O::Open::default()));
+        if let Some((step, open)) = &mut variant
+            && let Err(error) = self.observer.enter(open, *step, None)
+        {
+            self.observer.abandon(open, *step);
+            return Err(error);
         }
-        self.observer.open(form, len, &[name, self.rust_type])?;
         Ok(Parts {
+            open: self.observer.open(form, len, [name, self.rust_type])?,
             pass: self,
             variant,
             items: (0, len.unwrap_or_default()),
@@ -167,15 +233,16 @@ impl<O: Observer> Pass<O> {
 }
 
 /// Methods for values without parts. Each has the name of its type, a digest and a [`Content`]. A unit variant also has a step.
+/// The brackets hold a faster way to write the value.
 macro_rules! scalars {
-    ($this:ident; $($method:ident($($argument:ident: $type:ty),*) => $name:expr, $digest:expr, $content:expr $(, $step:expr)?;)*) => {$(
+    ($this:ident; $($method:ident($($argument:ident: $type:ty),*) $([$pack:ident($packed:expr)])? => $name:expr, $digest:expr, $content:expr $(, $step:expr)?;)*) => {$(
         #[inline]
         fn $method($this, $($argument: $type),*) -> Result<u64, Error> {
-            if let Some(output) = $this.observer.output() {
+            if let Some(output) = $this.observer.output() $(&& !pack::$pack(output, $packed))? {
                 rmp_serde::Serializer::new(output).$method($($argument),*).map_err(ser::Error::custom)?;
             }
             $this.observer.scalar($content, None $(.or(Some($step)))?);
-            Ok(if O::NEEDS_DIGESTS { $this.mode.named($name, $digest) } else { 0 })
+            Ok(if O::NEEDS_DIGESTS { $this.named($name, $digest) } else { 0 })
         }
     )*};
 }
@@ -192,6 +259,10 @@ macro_rules! compounds {
 
 fn integer(is_zero: bool, content: Content) -> Content {
     if is_zero { Other } else { content }
+}
+
+fn long_hash(bytes: &[u8]) -> u64 {
+    pair(bytes.len() as u64, crc32fast::hash(bytes).into())
 }
 
 fn wide(bytes: [u8; 16]) -> u64 {
@@ -220,27 +291,27 @@ impl<'a, O: Observer> Serializer for &'a mut Pass<O> {
     type SerializeStructVariant = Parts<'a, O>;
 
     scalars! { self;
-        serialize_bool(it: bool) => "bool", it.into(), Other;
+        serialize_bool(it: bool) [marker(0xc2 | u8::from(it))] => "bool", it.into(), Other;
         serialize_char(it: char) => "char", it.into(), Other;
-        serialize_u8(it: u8) => "u8", it.into(), integer(it == 0, Unsigned);
-        serialize_u16(it: u16) => "u16", it.into(), integer(it == 0, Unsigned);
-        serialize_u32(it: u32) => "u32", it.into(), integer(it == 0, Unsigned);
-        serialize_u64(it: u64) => "u64", it, integer(it == 0, Unsigned);
+        serialize_u8(it: u8) [integer(it)] => "u8", it.into(), integer(it == 0, Unsigned);
+        serialize_u16(it: u16) [integer(it)] => "u16", it.into(), integer(it == 0, Unsigned);
+        serialize_u32(it: u32) [integer(it)] => "u32", it.into(), integer(it == 0, Unsigned);
+        serialize_u64(it: u64) [integer(it)] => "u64", it, integer(it == 0, Unsigned);
         serialize_u128(it: u128) => "u128", wide(it.to_le_bytes()), integer(it == 0, Unsigned);
         // Unlike the other signed integers, a positive `i8` is encoded like an unsigned one.
-        serialize_i8(it: i8) => "i8", i64::from(it).cast_unsigned(), Other;
-        serialize_i16(it: i16) => "i16", i64::from(it).cast_unsigned(), integer(it == 0, Signed);
-        serialize_i32(it: i32) => "i32", i64::from(it).cast_unsigned(), integer(it == 0, Signed);
-        serialize_i64(it: i64) => "i64", it.cast_unsigned(), integer(it == 0, Signed);
+        serialize_i8(it: i8) [integer(it)] => "i8", i64::from(it).cast_unsigned(), Other;
+        serialize_i16(it: i16) [integer(it)] => "i16", i64::from(it).cast_unsigned(), integer(it == 0, Signed);
+        serialize_i32(it: i32) [integer(it)] => "i32", i64::from(it).cast_unsigned(), integer(it == 0, Signed);
+        serialize_i64(it: i64) [integer(it)] => "i64", it.cast_unsigned(), integer(it == 0, Signed);
         serialize_i128(it: i128) => "i128", wide(it.to_le_bytes()), integer(it == 0, Signed);
         serialize_f32(it: f32) => "f32", float(it.into()), Other;
         serialize_f64(it: f64) => "f64", float(it), Other;
-        serialize_str(it: &str) => "str", self.mode.hash(it.as_bytes()), Other;
-        serialize_bytes(it: &[u8]) => "bytes", self.mode.hash(it), Other;
-        serialize_none() => "none", 0, Other;
+        serialize_str(it: &str) [text(it)] => "str", Pass::<O>::hash(it.as_bytes()), Other;
+        serialize_bytes(it: &[u8]) => "bytes", Pass::<O>::hash(it), Other;
+        serialize_none() [marker(0xc0)] => "none", 0, Other;
         serialize_unit() => "unit", 0, Empty;
         serialize_unit_struct(name: Name) => name, 0, Empty;
-        serialize_unit_variant(name: Name, index: u32, variant: Name) => name, index.into(), Other, Step::Variant(index, variant);
+        serialize_unit_variant(name: Name, index: u32, variant: Name) [text(variant)] => name, index.into(), Other, Step::Variant(index, variant);
     }
 
     compounds! {
@@ -254,8 +325,8 @@ impl<'a, O: Observer> Serializer for &'a mut Pass<O> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
-        let inner = self.part(Step::Some, value)?;
-        Ok(self.mode.named("some", pair(1, inner)))
+        let inner = self.part(&mut O::Open::default(), Step::Some, value)?;
+        Ok(self.named("some", Pass::<O>::pair(1, inner)))
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -272,7 +343,7 @@ impl<'a, O: Observer> Serializer for &'a mut Pass<O> {
             return written.map(|()| 0).map_err(ser::Error::custom);
         }
         let inner = self.value(value)?;
-        Ok(self.mode.named(name, inner))
+        Ok(self.named(name, inner))
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -282,8 +353,12 @@ impl<'a, O: Observer> Serializer for &'a mut Pass<O> {
         variant: Name,
         value: &T,
     ) -> Result<u64, Error> {
-        let inner = self.part(Step::Variant(index, variant), value)?;
-        Ok(self.mode.named(name, pair(index.into(), inner)))
+        let inner = self.part(
+            &mut O::Open::default(),
+            Step::Variant(index, variant),
+            value,
+        )?;
+        Ok(self.named(name, Pass::<O>::pair(index.into(), inner)))
     }
 
     fn collect_seq<C: IntoIterator<Item: Serialize>>(self, all: C) -> Result<u64, Error> {
@@ -310,12 +385,13 @@ impl<'a, O: Observer> Serializer for &'a mut Pass<O> {
 }
 
 /// An open value with parts.
-pub(super) struct Parts<'a, O> {
+pub(super) struct Parts<'a, O: Observer> {
     pass: &'a mut Pass<O>,
-    variant: Option<Step<'static>>,
+    open: O::Open,
+    variant: Option<(Step<'static>, O::Open)>,
     /// Of a tuple: the index of the next item, and the number of items.
     items: (usize, usize),
-    /// The digests of the parts so far, and of the key whose value comes next.
+    /// The digests of the parts so far, and of the key or the name whose value comes next.
     sum: u64,
     key: u64,
 }
@@ -323,16 +399,39 @@ pub(super) struct Parts<'a, O> {
 impl<O: Observer> Parts<'_, O> {
     #[inline(always)]
     fn add<T: Serialize + ?Sized>(&mut self, step: Step<'static>, value: &T) -> Result<(), Error> {
-        let part = self.pass.part(step, value)?;
+        let part = self.pass.part(&mut self.open, step, value);
+        if let (Err(_), Some((step, open))) = (&part, &self.variant) {
+            self.pass.observer.abandon(open, *step);
+        }
+        let (part, pair) = (part?, Pass::<O>::pair);
         match step {
             _ if !O::NEEDS_DIGESTS => {}
             Step::Key => self.key = part,
             Step::Value => self.sum = self.sum.wrapping_add(mix(pair(self.key, part))),
             Step::Element => self.sum = self.sum.wrapping_add(mix(part)),
-            Step::Field(name) => self.sum = pair(self.sum, self.pass.mode.named(name, part)),
+            Step::Field(_) => self.sum = pair(self.sum, part.wrapping_add(self.key)),
             _ => self.sum = pair(self.sum, part),
         }
         Ok(())
+    }
+
+    /// The compiler computes the hash of a constant name only if this function is part of its caller. Without optimization, that
+    /// would only enlarge the stack frame of a struct with many fields.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn field<T: Serialize + ?Sized>(&mut self, name: Name, value: &T) -> Result<(), Error> {
+        self.hashed_field(name, Pass::<O>::name_hash(name), value)
+    }
+
+    #[inline]
+    fn hashed_field<T: Serialize + ?Sized>(
+        &mut self,
+        name: Name,
+        hash: u64,
+        value: &T,
+    ) -> Result<(), Error> {
+        self.pass.observer.declare(&mut self.open, name, hash);
+        self.key = hash & self.pass.name_mask;
+        self.add(Step::Field(name), value)
     }
 
     #[inline]
@@ -344,9 +443,9 @@ impl<O: Observer> Parts<'_, O> {
 
     #[inline]
     fn close(self, collection: Option<Name>) -> Result<u64, Error> {
-        self.pass.observer.close(collection)?;
-        if let Some(step) = self.variant {
-            self.pass.observer.leave(step, self.sum, false);
+        self.pass.observer.close(self.open, collection)?;
+        if let Some((step, mut open)) = self.variant {
+            self.pass.observer.leave(&mut open, step, self.sum, false);
         }
         Ok(self.sum)
     }
@@ -354,18 +453,18 @@ impl<O: Observer> Parts<'_, O> {
 
 /// `$add` is the method of [`Parts`] that takes a part. Structs also have a method `$skip`.
 macro_rules! parts {
-    ($($trait:ident { $($method:ident($($name:ident)?) => $add:ident($($step:expr)?)),* $(; $skip:ident)? })*) => {$(
+    ($($trait:ident { $(#[$inline:meta] $method:ident($($name:ident)?) => $add:ident($($step:expr)?)),* $(; $skip:ident)? })*) => {$(
         impl<O: Observer> ser::$trait for Parts<'_, O> {
             type Ok = u64;
             type Error = Error;
 
-            $(#[inline]
+            $(#[$inline]
             fn $method<T: Serialize + ?Sized>(&mut self, $($name: Name,)? value: &T) -> Result<(), Error> {
-                self.$add($($step,)? value)
+                self.$add($($name,)? $($step,)? value)
             })*
 
             $(fn $skip(&mut self, name: Name) -> Result<(), Error> {
-                self.pass.observer.skip(name);
+                self.pass.observer.skip(&mut self.open, name);
                 Ok(())
             })?
 
@@ -378,11 +477,11 @@ macro_rules! parts {
 }
 
 parts! {
-    SerializeSeq { serialize_element() => add(Step::Element) }
-    SerializeMap { serialize_key() => add(Step::Key), serialize_value() => add(Step::Value) }
-    SerializeTuple { serialize_element() => item() }
-    SerializeTupleStruct { serialize_field() => item() }
-    SerializeTupleVariant { serialize_field() => item() }
-    SerializeStruct { serialize_field(name) => add(Step::Field(name)); skip_field }
-    SerializeStructVariant { serialize_field(name) => add(Step::Field(name)); skip_field }
+    SerializeSeq { #[inline] serialize_element() => add(Step::Element) }
+    SerializeMap { #[inline] serialize_key() => add(Step::Key), #[inline] serialize_value() => add(Step::Value) }
+    SerializeTuple { #[inline] serialize_element() => item() }
+    SerializeTupleStruct { #[inline] serialize_field() => item() }
+    SerializeTupleVariant { #[inline] serialize_field() => item() }
+    SerializeStruct { #[cfg_attr(not(debug_assertions), inline(always))] serialize_field(name) => field(); skip_field }
+    SerializeStructVariant { #[cfg_attr(not(debug_assertions), inline(always))] serialize_field(name) => field(); skip_field }
 }

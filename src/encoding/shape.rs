@@ -91,6 +91,8 @@ impl Tree {
 impl Observer for Tree {
     const NEEDS_DIGESTS: bool = false;
 
+    type Open = ();
+
     fn scalar(&mut self, content: Content, variant: Option<Step<'static>>) {
         self.content = content;
         if let Some(step) = variant {
@@ -98,7 +100,7 @@ impl Observer for Tree {
         }
     }
 
-    fn open(&mut self, form: Form, _: Option<usize>, _: &[Name]) -> Result<(), Error> {
+    fn open(&mut self, form: Form, _: Option<usize>, _: [Name; 2]) -> Result<(), Error> {
         // A collection starts with its length.
         if let Form::List | Form::Map = form {
             self.content = Content::Other;
@@ -106,7 +108,12 @@ impl Observer for Tree {
         Ok(())
     }
 
-    fn enter(&mut self, step: Step<'static>, rust_type: Option<Name>) -> Result<(), Error> {
+    fn enter(
+        &mut self,
+        (): &mut (),
+        step: Step<'static>,
+        rust_type: Option<Name>,
+    ) -> Result<(), Error> {
         // An option or a variant starts with a tag.
         if let Step::Some | Step::Variant(..) = step {
             self.content = Content::Other;
@@ -118,7 +125,7 @@ impl Observer for Tree {
         Ok(())
     }
 
-    fn leave(&mut self, _: Step<'static>, _: u64, _: bool) {
+    fn leave(&mut self, (): &mut (), _: Step<'static>, _: u64, _: bool) {
         let Some((child, at, outer)) = self.open.pop() else {
             return;
         };
@@ -129,7 +136,7 @@ impl Observer for Tree {
         (self.at, self.content) = (at, outer.max(self.content.min(Content::Other)));
     }
 
-    fn skip(&mut self, field: Name) {
+    fn skip(&mut self, (): &mut (), field: Name) {
         if !self.skipped.contains(&field) {
             self.skipped.push(field);
         }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::notes::DIGEST;
 use super::records::{Cursor, Token};
-use crate::encoding::digest::{fast_hash, pair};
+use crate::encoding::digest::{fast_hash, fast_pair, pair};
 use crate::encoding::mix;
 
 /// A path shows this many characters of a key, and this many steps at each of its ends.
@@ -24,6 +24,10 @@ impl Path {
     /// `key` begins with the encoded key, for an entry of a map.
     pub(super) fn push(&mut self, key: Option<&[u8]>, index: usize) {
         (self.0).push(key.map_or_else(|| format!("[{index}]"), |key| step(key, index)));
+    }
+
+    pub(super) fn reverse(&mut self) {
+        self.0.reverse();
     }
 
     pub(super) fn join(mut self, part: &Part<'_>) -> Self {
@@ -109,21 +113,28 @@ impl<'a> Reader<'a> {
     }
 
     fn sum(&mut self, len: usize, is_map: bool, is_key: bool) -> Option<u64> {
-        (0..len).try_fold(is_map.into(), |sum, index| {
-            let part = self.part(index, is_map, is_key)?.summary;
-            Some(part.wrapping_add(if is_key { mix(sum) } else { sum }))
-        })
+        let mut sum = u64::from(is_map);
+        for _ in 0..len {
+            let part = fast_pair(self.label(is_map)?, self.summary(is_key)?);
+            sum = part.wrapping_add(if is_key { mix(sum) } else { sum });
+        }
+        Some(sum)
     }
 
+    /// Reads the key of an entry. An element has none.
     #[inline(always)]
-    fn part(&mut self, index: usize, is_map: bool, is_key: bool) -> Option<Part<'a>> {
-        let (start, mut label) = (self.cursor.at, 0);
-        if is_map {
-            let types = self.notes.split_off_first().map_or(0, |it| it & DIGEST);
-            label = self.summary(true)? ^ u64::from(types);
+    fn label(&mut self, is_map: bool) -> Option<u64> {
+        if !is_map {
+            return Some(0);
         }
+        let types = self.notes.split_off_first().map_or(0, |it| it & DIGEST);
+        Some(self.summary(true)? ^ u64::from(types))
+    }
+
+    fn part(&mut self, index: usize, is_map: bool) -> Option<Part<'a>> {
+        let (start, label) = (self.cursor.at, self.label(is_map)?);
         let value = *self;
-        let summary = pair(label, self.summary(is_key)?);
+        let summary = fast_pair(label, self.summary(false)?);
         Some(Part {
             index,
             key: (self.cursor.bytes.get(start..value.cursor.at)).filter(|_| is_map),
@@ -140,9 +151,7 @@ impl<'a> Reader<'a> {
             Token::Map(len) => (len, true),
             _ => return None,
         };
-        (0..len)
-            .map(|index| self.part(index, is_map, false))
-            .collect()
+        (0..len).map(|index| self.part(index, is_map)).collect()
     }
 }
 

@@ -21,6 +21,14 @@ pub(super) const IS_FLATTENED: u16 = 1 << 13;
 /// Some bits of the entry's digest. They locate a value that comes back with the same bytes, but as another type.
 pub(super) const DIGEST: u16 = IS_FLATTENED - 1;
 
+/// One name can have several roles in a value.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Role {
+    Field,
+    Variant,
+    Skipped,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     pub(super) names: Names<'static>,
@@ -33,23 +41,12 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    /// Adds the name of a variant, or of a field of the given map.
-    #[inline]
-    pub(super) fn declare(&mut self, name: &'static str, map: Option<usize>) {
+    pub(super) fn declare(&mut self, name: &'static str, role: Role) {
         let name = name.as_bytes();
-        let (hash, is_field) = self.names.get_or_add(name, || (hash(name), false));
-        if let Some(map) = map {
-            *is_field = true;
-            let hash = *hash;
-            self.describe(map, hash);
-        }
-    }
-
-    /// Adds the hash of a name or a tag to the kind of a map.
-    #[inline]
-    pub(super) fn describe(&mut self, map: usize, hash: u64) {
-        if let Some(kind) = self.kinds.get_mut(map) {
-            *kind = kind.wrapping_mul(31).wrapping_add(hash as u32);
+        if role != Role::Skipped {
+            self.names.get_or_add(name, || (hash(name), false)).1 |= role == Role::Field;
+        } else if let Some(skipped) = &mut self.skipped {
+            skipped.insert(hash(name));
         }
     }
 

@@ -14,7 +14,7 @@ pub(super) const MAX_DEPTH: usize = 256;
 /// A map with more entries than this is data, and not a struct.
 const MAX_FIELDS: usize = 1_024;
 
-const MALFORMED: &str = "the data is truncated, damaged or nested too deeply";
+pub(super) const MALFORMED: &str = "the data is truncated, damaged or nested too deeply";
 
 /// An entry of a *record*: a map whose keys are all strings, so that it can be a struct.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ pub(super) enum Token<'a> {
     Map(usize),
     Text(&'a [u8]),
     /// Any other value, with its marker.
-    Scalar(Marker, &'a [u8]),
+    Scalar(u8, &'a [u8]),
 }
 
 #[derive(Clone, Copy)]
@@ -96,11 +96,14 @@ impl<'a> Cursor<'a> {
             Some(Token::Array(_)) => "a list",
             Some(Token::Map(_)) => "a struct or a map",
             Some(Token::Text(_)) => "a string",
-            Some(Token::Scalar(Marker::Bin8 | Marker::Bin16 | Marker::Bin32, _)) => "bytes",
-            Some(Token::Scalar(Marker::F32 | Marker::F64, _)) => "a float",
-            Some(Token::Scalar(Marker::True | Marker::False, _)) => "a boolean",
-            Some(Token::Scalar(Marker::Null, _)) | None => "null",
-            Some(Token::Scalar(..)) => "an integer",
+            Some(Token::Scalar(marker, _)) => match Marker::from_u8(marker) {
+                Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => "bytes",
+                Marker::F32 | Marker::F64 => "a float",
+                Marker::True | Marker::False => "a boolean",
+                Marker::Null => "null",
+                _ => "an integer",
+            },
+            None => "null",
         }
     }
 
@@ -113,50 +116,40 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Reads the markers of the `MessagePack` specification as bytes, because a conversion to [`Marker`] doubles the time of a walk.
     #[inline(always)]
     pub(super) fn next(&mut self) -> Option<Token<'a>> {
-        match Marker::from_u8(*self.take(1)?.first()?) {
+        let marker = *self.bytes.get(self.at)?;
+        self.at += 1;
+        let len = match marker {
             // Two thirds of all tokens in typical records.
-            Marker::FixStr(len) => self.take(len.into()).map(Token::Text),
-            marker => self.after(marker),
-        }
+            0xa0..=0xbf => return self.take((marker & 31).into()).map(Token::Text),
+            0x00..=0x7f | 0xc0 | 0xc2 | 0xc3 | 0xe0..=0xff => 0,
+            0x80..=0x8f => return Some(Token::Map((marker & 15).into())),
+            0x90..=0x9f => return Some(Token::Array((marker & 15).into())),
+            // Floats and integers.
+            0xca..=0xd3 => 1 << (marker & 3),
+            _ => return self.rare(marker),
+        };
+        self.take(len).map(|it| Token::Scalar(marker, it))
     }
 
-    fn after(&mut self, marker: Marker) -> Option<Token<'a>> {
+    #[inline]
+    fn rare(&mut self, marker: u8) -> Option<Token<'a>> {
         let len = match marker {
-            Marker::FixArray(len) => return Some(Token::Array(len.into())),
-            Marker::Array16 => return self.len(2).map(Token::Array),
-            Marker::Array32 => return self.len(4).map(Token::Array),
-            Marker::FixMap(len) => return Some(Token::Map(len.into())),
-            Marker::Map16 => return self.len(2).map(Token::Map),
-            Marker::Map32 => return self.len(4).map(Token::Map),
-            Marker::Reserved => return None,
-            Marker::FixPos(_) | Marker::FixNeg(_) | Marker::Null | Marker::True | Marker::False => {
-                0
+            // Binary data, and extensions with and without a length, which begin with their type.
+            0xc4..=0xc6 => self.len(1 << (marker - 0xc4))?,
+            0xc7..=0xc9 => self.len(1 << (marker - 0xc7))?.checked_add(1)?,
+            0xd4..=0xd8 => 1 + (1 << (marker - 0xd4)),
+            0xd9..=0xdb => {
+                let len = self.len(1 << (marker - 0xd9))?;
+                return self.take(len).map(Token::Text);
             }
-            Marker::U8 | Marker::I8 => 1,
-            Marker::U16 | Marker::I16 | Marker::FixExt1 => 2,
-            Marker::FixExt2 => 3,
-            Marker::U32 | Marker::I32 | Marker::F32 => 4,
-            Marker::FixExt4 => 5,
-            Marker::U64 | Marker::I64 | Marker::F64 => 8,
-            Marker::FixExt8 => 9,
-            Marker::FixExt16 => 17,
-            Marker::FixStr(len) => len.into(),
-            Marker::Str8 | Marker::Bin8 => self.len(1)?,
-            Marker::Str16 | Marker::Bin16 => self.len(2)?,
-            Marker::Str32 | Marker::Bin32 => self.len(4)?,
-            Marker::Ext8 => self.len(1)?.checked_add(1)?,
-            Marker::Ext16 => self.len(2)?.checked_add(1)?,
-            Marker::Ext32 => self.len(4)?.checked_add(1)?,
+            0xdc | 0xdd => return self.len(2 << (marker & 1)).map(Token::Array),
+            0xde | 0xdf => return self.len(2 << (marker & 1)).map(Token::Map),
+            _ => return None,
         };
-        let content = self.take(len)?;
-        Some(match marker {
-            Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
-                Token::Text(content)
-            }
-            _ => Token::Scalar(marker, content),
-        })
+        self.take(len).map(|it| Token::Scalar(marker, it))
     }
 }
 
@@ -169,7 +162,10 @@ pub(super) fn hash(bytes: &[u8]) -> u64 {
     if rest.is_empty() {
         return sum;
     }
-    let last = (rest.iter()).fold(0, |word, byte| word << 8 | u64::from(*byte));
+    let last = match bytes.last_chunk() {
+        Some(last) => u64::from_be_bytes(*last) & !(u64::MAX << (8 * rest.len())),
+        None => (rest.iter()).fold(0, |word, byte| word << 8 | u64::from(*byte)),
+    };
     pair(sum, last)
 }
 
@@ -322,51 +318,5 @@ fn copy(from: &mut Cursor<'_>, starts: &[usize], to: &mut Vec<u8>, depth: usize)
             }
             Some(())
         }),
-    }
-}
-
-/// A digest that ignores the order of elements and entries, and the declared fields that are empty. All releases must compute the same one.
-pub(super) fn fingerprint(bytes: &[u8], names: &Names<'_>) -> Result<u64, String> {
-    Ok(digest(&mut Cursor::new(bytes), names, 0).ok_or(MALFORMED)?)
-}
-
-/// The digest of one value, which is 0 if the value is empty.
-fn digest(cursor: &mut Cursor<'_>, names: &Names<'_>, depth: usize) -> Option<u64> {
-    let next = |cursor: &mut Cursor<'_>| digest(cursor, names, depth + 1);
-    Some(match cursor.next().filter(|_| depth <= MAX_DEPTH)? {
-        Token::Text(text) => hash(text),
-        Token::Scalar(marker, content) => scalar_digest(marker, content),
-        Token::Array(len) => {
-            (0..len).try_fold(0, |sum, _| Some(pair(1, next(cursor)?).wrapping_add(sum)))?
-        }
-        Token::Map(len) => {
-            let (mut filled, mut empty, mut is_struct) = (0_u64, 0_u64, true);
-            for _ in 0..len {
-                let declared = || names.get(cursor.peek_text()?);
-                is_struct = is_struct && declared().is_some_and(|(_, is_field)| *is_field);
-                let (key, value) = (next(cursor)?, next(cursor)?);
-                let sum = if value == 0 { &mut empty } else { &mut filled };
-                *sum = sum.wrapping_add(pair(key, value));
-            }
-            filled.wrapping_add(if is_struct { 0 } else { empty })
-        }
-    })
-}
-
-#[inline]
-pub(super) fn scalar_digest(marker: Marker, content: &[u8]) -> u64 {
-    match marker {
-        Marker::Null | Marker::False | Marker::FixPos(0) => 0,
-        Marker::F32 | Marker::F64 => float_digest(content),
-        _ => pair(marker.to_u8().into(), hash(content)),
-    }
-}
-
-fn float_digest(bits: &[u8]) -> u64 {
-    let single = bits.try_into().map(|bits| f32::from_be_bytes(bits).into());
-    match single.or_else(|_| bits.try_into().map(f64::from_be_bytes)) {
-        // The bits of a NaN depend on the processor.
-        Ok(number) if !number.is_nan() => number.to_bits(),
-        _ => u64::MAX,
     }
 }

@@ -2,18 +2,24 @@
 //!
 //! All of them ignore the order of fields, of entries and of elements, and all fields that are empty.
 
+use std::cell::Cell;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::abridge::abridge;
 use super::candidates;
-use super::columns::{Column, columns};
+use super::columns::{Column, columns, fingerprint};
 use super::records::{self, splice};
 use super::{Draft, MAX_TESTS, NIL, caught, from_bytes, writer};
-use crate::encoding::digest::{MAX_LEVELS, Mode};
+use crate::encoding::digest::Mode;
 
 /// An encoded state. Its hashes ignore types, because all releases must find the same ones.
-pub(crate) struct Specimen(Draft);
+pub(crate) struct Specimen {
+    draft: Draft,
+    /// The complete hash, once a walk has computed it.
+    complete: Cell<Option<u64>>,
+}
 
 /// The hash of one [column](super::columns). Its name and the paths are hashes too.
 pub(crate) struct FieldHash {
@@ -27,16 +33,38 @@ pub(crate) struct FieldHash {
 
 impl Specimen {
     pub(crate) fn new<T: Serialize>(value: &T) -> Result<Self, String> {
-        caught(|| writer::draft(value, Mode::Fast, MAX_LEVELS)).map(Self)
+        Self::with_mode(value, Mode::Fast)
+    }
+
+    /// A specimen that can [become a document](Self::finish) afterwards, so that one pass serves a digest and a snapshot. Its
+    /// [`fingerprint`](Self::fingerprint) is not that of other releases.
+    pub(crate) fn storable<T: Serialize>(value: &T) -> Result<Self, String> {
+        Self::with_mode(value, Mode::Strict)
+    }
+
+    fn with_mode<T: Serialize>(value: &T, mode: Mode) -> Result<Self, String> {
+        let (draft, complete) = (caught(|| writer::specimen(value, mode))?, Cell::new(None));
+        Ok(Self { draft, complete })
+    }
+
+    /// Checks a [`storable`](Self::storable) specimen, and returns its document.
+    pub(crate) fn finish<T: Serialize + DeserializeOwned + 'static>(
+        self,
+    ) -> Result<Vec<u8>, String> {
+        debug_assert_eq!(self.draft.mode, Mode::Strict);
+        self.draft.finish::<T>()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.draft.len()
     }
 
-    /// Equal for equal states of one release.
+    /// Equal for equal states of one release. After [`fields`](Self::fields), it needs no walk of its own.
     pub(crate) fn complete(&self) -> Result<u64, String> {
-        records::fingerprint(&self.0.body, &self.0.notes.names)
+        let walk = || fingerprint(&self.draft.body, &self.draft.notes.names);
+        let complete = self.complete.get().map_or_else(walk, Ok)?;
+        self.complete.set(Some(complete));
+        Ok(complete)
     }
 
     /// A small state with the same kinds of records, whose fields therefore have the same defaults. `None`: this one is as small.
@@ -44,11 +72,11 @@ impl Specimen {
     /// # Errors
     /// Fails if the type rejects or changes that state, as when its records refer to each other.
     pub(crate) fn abridged<T: Serialize + DeserializeOwned>(&self) -> Result<Option<Self>, String> {
-        let Some(body) = abridge(&self.0) else {
+        let Some(body) = abridge(&self.draft) else {
             return Ok(None);
         };
         let short = caught(|| Self::new(&from_bytes::<T>(&body)?))?;
-        if short.complete()? != records::fingerprint(&body, &short.0.notes.names)? {
+        if short.complete()? != fingerprint(&body, &short.draft.notes.names)? {
             return Err("it comes back changed".to_owned());
         }
         Ok(Some(short))
@@ -61,9 +89,10 @@ impl Specimen {
         &self,
         is_tested: Option<&dyn Fn(u64) -> bool>,
     ) -> Vec<FieldHash> {
-        let Some(columns) = columns(&self.0, is_tested.is_some()) else {
+        let Some((complete, columns)) = columns(&self.draft, is_tested.is_some()) else {
             return Vec::new();
         };
+        self.complete.set(Some(complete));
         let is_default = |column: &Column| match is_tested {
             _ if column.hash == 0 => Some(true),
             _ if column.has_data => Some(false),
@@ -77,21 +106,27 @@ impl Specimen {
             hash: column.hash,
             is_default: is_default(column),
         });
-        let skipped = self.0.notes.skipped.iter().flatten().map(|name| FieldHash {
-            name: *name,
-            path: *name,
-            parent: 0,
-            hash: 0,
-            is_default: Some(true),
-        });
+        let skipped = self
+            .draft
+            .notes
+            .skipped
+            .iter()
+            .flatten()
+            .map(|name| FieldHash {
+                name: *name,
+                path: *name,
+                parent: 0,
+                hash: 0,
+                is_default: Some(true),
+            });
         stored.chain(skipped).collect()
     }
 
     /// Whether this release would have the same state after it has loaded a snapshot of a release without the field.
     fn is_default<T: Serialize + DeserializeOwned>(&self, column: &Column) -> bool {
         let test = || {
-            let without = records::remove(&self.0.body, column.starts.clone())?;
-            Ok(self.0.has_digest_of(&from_bytes::<T>(&without)?))
+            let without = records::remove(&self.draft.body, column.starts.clone())?;
+            Ok(self.draft.has_digest_of(&from_bytes::<T>(&without)?))
         };
         !column.starts.is_empty() && caught(test) == Ok(true)
     }
@@ -102,10 +137,10 @@ impl Specimen {
     /// It uses nothing that the process has [`learned`](super::learned). A default can depend on other fields, so replicas that had
     /// learned it from different states would report different hashes for equal states.
     pub(crate) fn fingerprint<T: Serialize + DeserializeOwned>(&self) -> Result<u64, String> {
-        let (draft, names) = (&self.0, &self.0.notes.names);
+        let (draft, names) = (&self.draft, &self.draft.notes.names);
         let (cells, mut defaults) = (candidates::cells(draft)?, Vec::new());
         for group in candidates::groups(&cells).into_iter().take(MAX_TESTS) {
-            if records::fingerprint(group.value, names)? != 0
+            if fingerprint(group.value, names)? != 0
                 && group.can_hide()
                 && caught(|| Ok(draft.has_digest_of(&draft.without::<T>(&[&group])?))) == Ok(true)
             {
@@ -115,7 +150,7 @@ impl Specimen {
         // Splicing copies the whole state.
         match defaults.is_empty() {
             true => self.complete(),
-            false => records::fingerprint(&splice(&draft.body, defaults, NIL), names),
+            false => fingerprint(&splice(&draft.body, defaults, NIL), names),
         }
     }
 }

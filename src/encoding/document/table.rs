@@ -33,6 +33,7 @@ impl<K: Copy + Ord, V> Table<K, V> {
         Some(at)
     }
 
+    #[inline(never)]
     fn search(&self, key: K) -> Option<usize> {
         let found = self.rows.iter().take(FEW).position(|row| row.0 == key);
         found.or_else(|| self.index.get(&key).copied())
@@ -46,13 +47,16 @@ impl<K: Copy + Ord, V> Table<K, V> {
     #[inline]
     #[expect(clippy::indexing_slicing, reason = "a table never removes a row")]
     pub(super) fn get_or_add(&mut self, key: K, value: impl FnOnce() -> V) -> &mut V {
-        let at = self.position(key).unwrap_or_else(|| {
-            let at = self.rows.len();
-            self.index.extend((at >= FEW).then_some((key, at)));
-            self.rows.reserve(FEW.saturating_sub(at));
-            self.rows.push((key, value()));
-            at
-        });
+        let at = self.position(key).unwrap_or_else(|| self.add(key, value));
         &mut self.rows[at].1
+    }
+
+    #[inline(never)]
+    fn add(&mut self, key: K, value: impl FnOnce() -> V) -> usize {
+        let at = self.rows.len();
+        self.index.extend((at >= FEW).then_some((key, at)));
+        self.rows.reserve(FEW.saturating_sub(at));
+        self.rows.push((key, value()));
+        at
     }
 }

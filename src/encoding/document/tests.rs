@@ -349,6 +349,81 @@ fn a_value_is_refused_even_if_its_type_ignores_the_error_of_a_part() {
 }
 
 #[test]
+fn the_path_to_an_error_leads_through_variants_and_past_a_type_that_ignores_it() {
+    struct Careless(Result<(), std::time::SystemTime>);
+    impl Serialize for Careless {
+        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            use serde::ser::SerializeSeq;
+            let mut list = to.serialize_seq(None)?;
+            (0..3).for_each(|_| drop(list.serialize_element(&self.0)));
+            list.end()
+        }
+    }
+    #[derive(Serialize)]
+    enum Outer<T> {
+        Named { first: u8, second: Option<T> },
+    }
+    fn error<T: Serialize>(value: T) -> String {
+        let (first, second) = (1, Some(value));
+        to_bytes(&((), Outer::Named { first, second })).unwrap_err()
+    }
+    let early = std::time::UNIX_EPOCH - std::time::Duration::from_secs(1);
+    assert!(error(early).contains("`[1].Named.second`"));
+    assert!(error(Careless(Err(early))).contains("`[1].Named.second[0].Err`"));
+}
+
+#[test]
+fn each_form_of_a_number_a_string_and_a_header_is_that_of_rmp_serde() {
+    fn check<T: Serialize>(value: &T) {
+        let bytes = to_bytes(value).unwrap();
+        assert_eq!(bytes, rmp_serde::to_vec_named(value).unwrap());
+        let mut cursor = Cursor::new(&bytes);
+        records::depth(&mut cursor, 1, MAX_DEPTH).unwrap();
+        assert_eq!(cursor.at, bytes.len());
+    }
+    for number in (0..64).flat_map(|bit| [(1_u64 << bit) - 1, 1 << bit]) {
+        let signed = number.cast_signed();
+        check(&(
+            number,
+            signed,
+            !signed,
+            signed as i8,
+            number as f32,
+            number as f64,
+        ));
+    }
+    for len in [0, 15, 16, 31, 32, 255, 256, 65_535, 65_536] {
+        let (text, map) = (
+            "x".repeat(len),
+            BTreeMap::from_iter((0..len).map(|it| (it, ()))),
+        );
+        check(&(bytes::Bytes::from(text.clone()), text, map, vec![true; len]));
+    }
+    for len in [0, 1, 2, 3, 4, 8, 16, 256, 65_536] {
+        let mut bytes = Vec::new();
+        rmp::encode::write_ext_meta(&mut bytes, len, 7).unwrap();
+        bytes.extend((0..len).map(|_| 0));
+        assert_eq!(count(&bytes), 1);
+        assert_eq!(count(&bytes[..bytes.len() - 1]), 0);
+    }
+}
+
+#[test]
+fn a_large_value_declares_a_name_in_each_of_its_roles() {
+    types! {
+        #[serde(rename_all = "lowercase")] enum Step { Memo(u8), Note(Note) }
+        struct Note { #[serde(skip_serializing_if = "Option::is_none")] memo: Option<u8> }
+    }
+    // The writer caches names only after many entries.
+    let late = [None, Some(0)].map(|memo| Step::Note(Note { memo }));
+    let steps = Vec::from_iter((0..2_000).map(|_| Step::Memo(1)).chain(late));
+    let notes = writer::specimen(&steps, Mode::Fast).unwrap().notes;
+    let hash = records::hash(b"memo");
+    assert_eq!(notes.names.get(b"memo"), Some(&(hash, true)));
+    assert_eq!(notes.skipped, Some([hash].into()));
+}
+
+#[test]
 fn a_reordered_list_is_found_by_its_path_unless_it_is_a_known_set() {
     use std::collections::BTreeSet;
     let value = |roles: [u8; 2], keys: [(u8, u8); 2]| {

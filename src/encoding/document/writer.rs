@@ -3,6 +3,7 @@
 
 use std::any::type_name;
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::LazyLock;
 
 use rmp::encode::{write_array_len, write_map_len, write_str};
 use serde::Serialize;
@@ -12,20 +13,23 @@ use serde::de::value::Error;
 use super::Draft;
 use super::difference::Path;
 use super::explain::without_values;
-use super::notes::{DIGEST, IS_FIELD, IS_FLATTENED, IS_UNORDERED, Notes};
-use super::records::{MAX_DEPTH, hash};
-use crate::encoding::digest::{Mode, fast_hash};
-use crate::encoding::pass::{Form, Name, Observer, Pass, Step, TOO_DEEP};
+use super::notes::{DIGEST, IS_FIELD, IS_FLATTENED, IS_UNORDERED, Notes, Role};
+use super::records::MAX_DEPTH;
+use crate::encoding::digest::{MAX_LEVELS, Mode, fast_hash};
+use crate::encoding::pass::{Form, Name, Observer, Pass, Step, TOO_DEEP, pack};
 
 /// A hand-written `Serialize` can make a map look like a flattened struct. Each of its keys would be tested as a field, with a decode.
 const MAX_FLATTENED: usize = 64;
 
-/// Returns only the bytes. With the notes and the digest of a [`draft`], decoding a small command takes about twice the instructions.
+/// From this number of entries on, the writer caches the declared names in as many slots.
+const SLOTS: usize = 1_024;
+
+/// Returns only the bytes, which takes less than half the instructions of a [`draft`].
 pub(super) fn plain<T: Serialize>(value: &T, max_levels: usize) -> Result<Vec<u8>, String> {
     let mut pass = Pass::new(Writer::<false>::default(), Mode::Fast, max_levels);
     pass.observer.bytes.reserve(128);
     let _ = pass.value(value);
-    pass.observer.failure.map_or(Ok(pass.observer.bytes), Err)
+    pass.observer.check().map(|()| pass.observer.bytes)
 }
 
 pub(super) fn draft<T: Serialize>(
@@ -33,11 +37,25 @@ pub(super) fn draft<T: Serialize>(
     mode: Mode,
     max_levels: usize,
 ) -> Result<Draft, String> {
+    noted(value, mode, max_levels, None)
+}
+
+/// A draft whose notes also have the skipped fields.
+pub(super) fn specimen<T: Serialize>(value: &T, mode: Mode) -> Result<Draft, String> {
+    noted(value, mode, MAX_LEVELS, Some(BTreeSet::new()))
+}
+
+fn noted<T: Serialize>(
+    value: &T,
+    mode: Mode,
+    max_levels: usize,
+    skipped: Option<BTreeSet<u64>>,
+) -> Result<Draft, String> {
     let mut pass = Pass::new(Writer::<true>::default(), mode, max_levels);
     pass.observer.bytes.reserve(128);
-    pass.observer.notes.skipped = (mode == Mode::Fast).then(BTreeSet::new);
+    pass.observer.notes.skipped = skipped;
     let mut digest = pass.value(value).ok();
-    pass.observer.failure.map_or(Ok(()), Err)?;
+    pass.observer.check()?;
     // A digest covers the form that is not human-readable, which the writer has not seen.
     if pass.has_two_forms.get() {
         digest = mode.digest(value);
@@ -54,24 +72,43 @@ pub(super) fn draft<T: Serialize>(
 struct Writer<const TAKES_NOTES: bool> {
     bytes: Vec<u8>,
     notes: Notes,
-    /// The arrays and maps around the current value.
-    open: Vec<Open>,
+    /// The hashes of names that the notes already have. All records of a type repeat the same ones.
+    declared: Vec<u64>,
+    /// The number of arrays and maps around the current value.
+    depth: usize,
     /// The number of finished collections whose order can mean something.
     ordered: usize,
     /// The first error, even if the value's `Serialize` ignores it.
-    failure: Option<String>,
+    failure: Option<Failure>,
 }
 
+struct Failure {
+    reason: String,
+    /// The steps from the failed value outwards, as far as the array or map at `depth`.
+    path: Path,
+    depth: usize,
+}
+
+/// An array or a map that is being written.
+#[derive(Default)]
 struct Open {
     form: Form,
+    depth: usize,
     /// The offset for the header, if the length is known only at the end.
     missing_header: Option<usize>,
     count: usize,
-    /// Of a map: the index of its kind in the notes.
+    /// Of a map: the index of its kind in the notes, and that kind so far.
     map: usize,
+    kind: u32,
     entry: Entry,
-    /// The last step into a part, until that part ends.
-    step: Option<Step<'static>>,
+}
+
+impl Open {
+    /// Adds the hash of a name or a tag to the kind.
+    #[inline]
+    fn describe(&mut self, hash: u64) {
+        self.kind = self.kind.wrapping_mul(31).wrapping_add(hash as u32);
+    }
 }
 
 /// The latest entry of a map.
@@ -88,19 +125,98 @@ struct Entry {
 
 /// Only the name of its type tells a hash set from a list. If that fails, its order counts, so fewer fields pass for defaults.
 fn is_hashed(collection: &str) -> bool {
-    let standard = [type_name::<&HashSet<()>>(), type_name::<&HashMap<(), ()>>()];
-    let mut generics = standard.iter().filter_map(|it| it.get(..=it.find('<')?));
-    generics.any(|it| collection.starts_with(it))
+    static GENERICS: LazyLock<[Option<Name>; 2]> = LazyLock::new(|| {
+        let standard = [type_name::<&HashSet<()>>(), type_name::<&HashMap<(), ()>>()];
+        standard.map(|it| it.get(..=it.find('<')?))
+    });
+    (GENERICS.iter().flatten()).any(|it| collection.starts_with(it))
 }
 
 #[inline]
 fn header(to: &mut Vec<u8>, form: Form, len: usize) -> Result<(), Error> {
-    let len = u32::try_from(len).map_err(Error::custom)?;
-    let written = match form {
-        Form::Struct | Form::Map => write_map_len(to, len),
-        Form::Tuple | Form::List => write_array_len(to, len),
+    let is_map = matches!(form, Form::Struct | Form::Map);
+    if len >= 16 {
+        return long_header(to, is_map, len);
+    }
+    to.push(len as u8 | if is_map { 0x80 } else { 0x90 });
+    Ok(())
+}
+
+fn long_header(to: &mut Vec<u8>, is_map: bool, len: usize) -> Result<(), Error> {
+    let write = if is_map {
+        write_map_len
+    } else {
+        write_array_len
     };
-    written.map(drop).map_err(Error::custom)
+    let len = u32::try_from(len).map_err(Error::custom)?;
+    write(to, len).map(drop).map_err(Error::custom)
+}
+
+fn insert_header(to: &mut Vec<u8>, at: usize, form: Form, len: usize) -> Result<(), Error> {
+    let end = to.len();
+    header(to, form, len)?;
+    let header_len = to.len() - end;
+    to.get_mut(at..)
+        .unwrap_or_default()
+        .rotate_right(header_len);
+    Ok(())
+}
+
+impl<const TAKES_NOTES: bool> Writer<TAKES_NOTES> {
+    fn check(&mut self) -> Result<(), String> {
+        let Some(Failure { reason, path, .. }) = &mut self.failure else {
+            return Ok(());
+        };
+        path.reverse();
+        Err(format!("the value at `{path}` cannot be encoded: {reason}"))
+    }
+
+    /// Adds a step to the path of the failure. A `Serialize` that ignores the error continues with further parts, which do not count.
+    #[cold]
+    fn unwind(&mut self, depth: usize, key_start: Option<usize>, index: usize) {
+        if let Some(failure) = self.failure.as_mut().filter(|it| it.depth > depth) {
+            let key = key_start.and_then(|at| self.bytes.get(at..));
+            failure.path.push(key, index);
+            failure.depth = depth;
+        }
+    }
+
+    #[inline]
+    fn begin(&mut self, form: Form, len: Option<usize>) -> Result<Open, Error> {
+        self.depth += 1;
+        let open = Open {
+            form,
+            depth: self.depth,
+            missing_header: len.is_none().then_some(self.bytes.len()),
+            map: self.notes.kinds.len(),
+            ..Open::default()
+        };
+        if TAKES_NOTES && matches!(form, Form::Struct | Form::Map) {
+            self.notes.kinds.push(0);
+        }
+        len.map_or(Ok(()), |len| header(&mut self.bytes, form, len))?;
+        Ok(open)
+    }
+
+    /// Adds a name to the notes. `hash` is its [`fast_hash`].
+    #[inline]
+    fn note_name(&mut self, name: Name, hash: u64, role: Role) {
+        let hash = hash.rotate_left(role as u32);
+        if self.declared.get(hash as usize % SLOTS) != Some(&hash) {
+            self.note_new_name(name, hash, role);
+        }
+    }
+
+    #[inline(never)]
+    fn note_new_name(&mut self, name: Name, hash: u64, role: Role) {
+        self.notes.declare(name, role);
+        if self.notes.entries.len() >= SLOTS {
+            self.declared.resize(SLOTS, 0);
+        }
+        if let Some(slot) = self.declared.get_mut(hash as usize % SLOTS) {
+            *slot = hash;
+        }
+    }
 }
 
 impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
@@ -108,41 +224,45 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
     const IS_HUMAN_READABLE: bool = true;
     const NEEDS_DIGESTS: bool = TAKES_NOTES;
 
+    type Open = Open;
+
     #[inline]
     fn output(&mut self) -> Option<&mut Vec<u8>> {
         Some(&mut self.bytes)
     }
 
-    #[inline]
-    fn open(&mut self, form: Form, len: Option<usize>, types: &[Name]) -> Result<(), Error> {
-        let map = self.notes.kinds.len();
+    #[inline(always)]
+    fn open(&mut self, form: Form, len: Option<usize>, types: [Name; 2]) -> Result<Open, Error> {
+        let mut open = self.begin(form, len)?;
         if TAKES_NOTES && matches!(form, Form::Struct | Form::Map) {
-            self.notes.kinds.push(0);
-            for name in types {
-                self.notes.describe(map, fast_hash(name.as_bytes()));
-            }
+            open.describe(fast_hash(types[0].as_bytes()));
+            open.describe(fast_hash(types[1].as_bytes()));
         }
-        self.open.push(Open {
-            form,
-            missing_header: len.is_none().then_some(self.bytes.len()),
-            count: 0,
-            map,
-            entry: Entry::default(),
-            step: None,
-        });
-        len.map_or(Ok(()), |len| header(&mut self.bytes, form, len))
+        Ok(open)
     }
 
     #[inline(always)]
-    fn enter(&mut self, step: Step<'static>, _: Option<Name>) -> Result<(), Error> {
-        if let Step::Variant(..) = step {
-            // A map with one entry encloses the content of a variant.
-            self.open(Form::Map, Some(1), &[])?;
+    fn declare(&mut self, open: &mut Open, field: Name, hash: u64) {
+        if TAKES_NOTES {
+            open.describe(hash);
+            self.note_name(field, hash, Role::Field);
         }
-        let Some(open) = self.open.last_mut().filter(|_| !matches!(step, Step::Some)) else {
-            return Ok(());
-        };
-        open.step = Some(step);
+    }
+
+    #[inline(always)]
+    fn enter(
+        &mut self,
+        open: &mut Open,
+        step: Step<'static>,
+        _: Option<Name>,
+    ) -> Result<(), Error> {
+        if let Step::Variant(_, name) = step {
+            // A map with one entry encloses the content of a variant.
+            *open = self.begin(Form::Map, Some(1))?;
+            if TAKES_NOTES {
+                self.note_name(name, fast_hash(name.as_bytes()), Role::Variant);
+            }
+        }
         if let Step::Key | Step::Field(_) | Step::Variant(..) = step {
             open.entry = Entry {
                 index: self.notes.entries.len(),
@@ -155,39 +275,37 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
                 self.notes.entries.push(0);
             }
         }
-        if let Step::Field(name) | Step::Variant(_, name) = step {
+        if let Step::Field(name) | Step::Variant(_, name) = step
+            && !pack::text(&mut self.bytes, name)
+        {
             write_str(&mut self.bytes, name).map_err(Error::custom)?;
-            if TAKES_NOTES {
-                self.notes
-                    .declare(name, open.entry.is_field.then_some(open.map));
-            }
         }
-        if self.open.len() > MAX_DEPTH {
+        if open.depth > MAX_DEPTH {
             self.fail(Error::custom(TOO_DEEP))?;
         }
         Ok(())
     }
 
     #[inline(always)]
-    fn leave(&mut self, step: Step<'static>, digest: u64, is_literal: bool) {
-        let Some(open) = self.open.last_mut().filter(|_| !matches!(step, Step::Some)) else {
-            return;
-        };
-        let entry = &mut open.entry;
-        open.step = None;
-        if let Step::Key = step {
-            (entry.is_field, entry.key_digest) = (is_literal, digest);
-        } else {
-            open.count += 1;
+    fn leave(&mut self, open: &mut Open, step: Step<'static>, digest: u64, is_literal: bool) {
+        if self.failure.is_some() {
+            self.abandon(open, step);
+        }
+        match step {
+            Step::Some => return,
+            Step::Key => (open.entry.is_field, open.entry.key_digest) = (is_literal, digest),
+            Step::Variant(..) => self.depth = open.depth - 1,
+            _ => open.count += 1,
         }
         // The name of a flattened field, or the tag of an enum.
-        if TAKES_NOTES && is_literal && entry.is_field {
-            self.notes.describe(open.map, digest);
+        if TAKES_NOTES && is_literal && open.entry.is_field {
+            open.describe(digest);
         }
-        if let Step::Value | Step::Field(_) | Step::Variant(..) = step
-            && let Some(note) = self.notes.entries.get_mut(entry.index)
+        if TAKES_NOTES
+            && let Step::Value | Step::Field(_) | Step::Variant(..) = step
+            && let Some(note) = self.notes.entries.get_mut(open.entry.index)
         {
-            let flag = |flag, is_set| if is_set { flag } else { 0 };
+            let (entry, flag) = (&open.entry, |flag, is_set| if is_set { flag } else { 0 });
             *note = ((entry.key_digest >> 1) ^ digest) as u16 & DIGEST
                 | flag(IS_FIELD, entry.is_field)
                 | flag(IS_UNORDERED, self.ordered == entry.ordered);
@@ -195,52 +313,51 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
                 *note |= flag(IS_FLATTENED, open.count <= MAX_FLATTENED);
             }
         }
-        if let Step::Variant(..) = step {
-            self.open.pop();
-        }
     }
 
-    fn skip(&mut self, field: Name) {
-        if let Some(open) = self.open.last() {
-            let name = hash(field.as_bytes());
-            self.notes.describe(open.map, name);
-            if let Some(skipped) = &mut self.notes.skipped {
-                skipped.insert(name);
-            }
+    #[inline(always)]
+    fn abandon(&mut self, open: &Open, step: Step<'static>) {
+        let has_key = matches!(step, Step::Value | Step::Field(_) | Step::Variant(..));
+        if !matches!(step, Step::Some) {
+            self.unwind(open.depth, has_key.then_some(open.entry.start), open.count);
         }
     }
 
     #[inline]
-    fn close(&mut self, collection: Option<Name>) -> Result<(), Error> {
-        let Some(open) = self.open.pop() else {
-            return Ok(());
-        };
-        let has_order = TAKES_NOTES && open.form != Form::Struct && open.count > 1;
+    fn skip(&mut self, open: &mut Open, field: Name) {
+        if TAKES_NOTES {
+            let hash = fast_hash(field.as_bytes());
+            open.describe(hash);
+            self.note_name(field, hash, Role::Skipped);
+        }
+    }
+
+    #[inline(always)]
+    fn close(&mut self, open: Open, collection: Option<Name>) -> Result<(), Error> {
+        let form = open.form;
+        self.depth = open.depth - 1;
+        if TAKES_NOTES
+            && let Form::Struct | Form::Map = form
+            && let Some(kind) = self.notes.kinds.get_mut(open.map)
+        {
+            *kind = open.kind;
+        }
+        let has_order = TAKES_NOTES && form != Form::Struct && open.count > 1;
         if has_order && !collection.is_some_and(is_hashed) {
             self.ordered += 1;
         }
-        if let Some(at) = open.missing_header {
-            let mut bytes = Vec::new();
-            header(&mut bytes, open.form, open.count)?;
-            self.bytes.splice(at..at, bytes);
+        match open.missing_header {
+            Some(at) => insert_header(&mut self.bytes, at, form, open.count),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     #[cold]
     fn fail(&mut self, error: Error) -> Result<u64, Error> {
-        self.failure.get_or_insert_with(|| {
-            let mut path = Path::default();
-            for open in &self.open {
-                let key = match open.step {
-                    None => continue,
-                    Some(Step::Key | Step::Element | Step::Item { .. }) => None,
-                    Some(_) => self.bytes.get(open.entry.start..),
-                };
-                path.push(key, open.count);
-            }
-            let reason = without_values(&error.to_string());
-            format!("the value at `{path}` cannot be encoded: {reason}")
+        self.failure.get_or_insert_with(|| Failure {
+            reason: without_values(&error.to_string()),
+            path: Path::default(),
+            depth: usize::MAX,
         });
         Err(error)
     }

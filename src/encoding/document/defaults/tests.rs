@@ -249,3 +249,53 @@ fn digests_are_those_of_earlier_releases_whatever_was_learned() {
         assert_eq!(std::array::from_fn(of_type), PINNED);
     }
 }
+
+/// For each type of the family, the complete hashes and the hashes of the fields of its values for the seeds 0 to 5. Checkpoints store them.
+const PINNED_FIELDS: [u64; Any::TYPES] = [
+    0x9f8a_91fd_2eb1_afe1,
+    0x0506_96b3_f993_4752,
+    0x3a51_a707_ed60_ff25,
+    0x4695_c81e_fdc7_3fc7,
+    0x5224_de76_1e64_f1c8,
+    0x1090_f3a0_b6fb_e595,
+    0xc626_cf9f_c01d_281e,
+    0x9554_1a9d_1202_288b,
+    0x8559_6cd2_0b7b_6277,
+    0x5239_280f_e16f_7ec9,
+    0xc021_dc87_3297_45bb,
+    0x1208_4324_3845_dd53,
+    0xfa97_fe0d_eaa3_cba3,
+    0xe59e_51e4_cf95_9dc4,
+    0x6724_0d98_00d6_9358,
+    0xbe09_7a8c_18b4_c0a5,
+    0xfb37_03e8_f1d6_ed90,
+    0x5694_1d25_208c_07c4,
+    0x0e4f_037a_3f93_14e4,
+    0x3b99_818e_349f_a158,
+    0x3e38_2191_e379_a279,
+    0x67f7_6dcb_9b67_2671,
+    0x9e82_4f57_2bd6_1128,
+];
+
+#[test]
+fn the_hashes_of_fields_stay_as_they_are_also_in_the_pass_of_a_snapshot() {
+    for new in [Specimen::new::<Any>, Specimen::storable] {
+        let of_type = |position| {
+            (0..6).fold(0, |sum, seed| {
+                let value = Any::one(seed, position).1;
+                let Ok(specimen) = new(&value) else {
+                    return sum;
+                };
+                let (complete, fields) =
+                    (specimen.complete().unwrap(), specimen.fields::<Any>(None));
+                assert_eq!(specimen.complete(), Ok(complete), "both walks agree");
+                let parts = fields.iter().flat_map(|it| {
+                    let is_default = it.is_default.map_or(2, u64::from);
+                    [it.name, it.path, it.parent, it.hash, is_default]
+                });
+                parts.fold(pair(sum, complete), pair)
+            })
+        };
+        assert_eq!(std::array::from_fn(of_type), PINNED_FIELDS);
+    }
+}

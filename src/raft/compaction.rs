@@ -20,6 +20,9 @@ const LAST_PART: usize = 64 << 10;
 /// The pause after each part, as a multiple of the time that the part took. Entries have the disk meanwhile.
 const PAUSES: u32 = 2;
 
+/// How many parts a stopped node writes with one flush.
+const PARTS_AT_STOP: u64 = 8;
+
 /// Another thread frees a snapshot from this size on. Freeing 1 GB takes a tenth of a second.
 const LARGE: usize = 16 << 20;
 
@@ -54,13 +57,18 @@ impl Compaction {
         core: &mut Replication<I>,
         now: Instant,
     ) -> Option<Result<(), CompactError>> {
+        // A stopped node has no entries that could wait for the disk, and its exit waits for this snapshot.
+        let (pauses, parts) = match core.election().is_stopped() {
+            true => (0, PARTS_AT_STOP),
+            false => (PAUSES, 1),
+        };
         if self.resume.is_none() && core.can_compact() {
             let took = now.saturating_duration_since(self.began);
-            self.resume = now.checked_add(took * PAUSES);
+            self.resume = now.checked_add(took * pauses);
         }
         let log_bytes = core.written_bytes();
         let share = (log_bytes - self.log_bytes).saturating_mul(PER_NEW_BYTE);
-        let least = (core.max_flush() / 2).clamp(LAST_PART as u64, PART);
+        let least = (core.max_flush() / 2).clamp(LAST_PART as u64, PART) * parts;
         if self.resume? > now && share < least {
             return None;
         }

@@ -4,10 +4,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::sync_channel;
 
 use super::StateMachine;
+use crate::encoding::document::Specimen;
 use crate::runtime::blocking;
 
-/// From this size on, an encoded state is checked on another thread, while commands continue.
-const LARGE: usize = 256 << 10;
+/// From this size on, a state is checked, hashed and freed on another thread, while commands continue.
+pub(super) const LARGE: usize = 256 << 10;
 
 /// The remaining work on a state, which does not need the original.
 pub(super) struct Capture<R> {
@@ -29,15 +30,14 @@ impl<R> Finished<R> {
 }
 
 impl<R: Send + 'static> Capture<R> {
-    /// Copies the state if that is [cheap](StateMachine::cheap_copy), and calls `encode` otherwise. `len` returns the size of its result.
-    pub(super) fn new<T: StateMachine, D: Send + 'static>(
+    /// Copies the state if that is [cheap](StateMachine::cheap_copy), and calls `encode` otherwise.
+    pub(super) fn new<T: StateMachine>(
         state: &T,
-        encode: fn(&T) -> Result<D, String>,
-        len: fn(&D) -> usize,
-        finish: impl FnOnce(D) -> Result<R, String> + Send + 'static,
+        encode: fn(&T) -> Result<Specimen, String>,
+        finish: impl FnOnce(Specimen) -> Result<R, String> + Send + 'static,
     ) -> Self {
-        let finish = move |draft: Result<D, String>| Finished {
-            len: draft.as_ref().map_or(0, len),
+        let finish = move |draft: Result<Specimen, String>| Finished {
+            len: draft.as_ref().map_or(0, Specimen::len),
             result: draft.and_then(|draft| guarded(|| finish(draft))),
         };
         let draft = match guarded(|| Ok(state.cheap_copy())) {
@@ -52,7 +52,7 @@ impl<R: Send + 'static> Capture<R> {
             Err(reason) => Err(reason),
         };
         Self {
-            is_slow: draft.as_ref().is_ok_and(|draft| len(draft) >= LARGE),
+            is_slow: draft.as_ref().is_ok_and(|draft| draft.len() >= LARGE),
             work: Box::new(blocking::with_context(move || finish(draft))),
         }
     }
@@ -81,6 +81,17 @@ impl<R: Send + 'static> Capture<R> {
         let _ = give.send(self);
         let finished = answer.await.ok().and_then(Result::ok);
         finished.unwrap_or_else(|| Finished::failed("its thread has panicked".to_owned()))
+    }
+}
+
+/// Drops its value on another thread. Freeing a state takes about as long as encoding it.
+pub(super) struct Discarded<T: Send + 'static>(pub(super) Option<T>);
+
+impl<T: Send + 'static> Drop for Discarded<T> {
+    fn drop(&mut self) {
+        let value = self.0.take();
+        // If no thread can be started, this call drops the value.
+        let _ = blocking::run("state-free", blocking::with_context(move || drop(value)));
     }
 }
 

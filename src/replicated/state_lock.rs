@@ -11,12 +11,14 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::task::yield_now;
+
+use super::capture::Discarded;
 
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
@@ -29,6 +31,8 @@ pub(super) struct StateLock<T> {
     state: Arc<RwLock<T>>,
     readers: Mutex<Readers>,
     all_served: Condvar,
+    /// Another owner of the state. It comes after `state`, so that it is dropped later.
+    last_owner: OnceLock<Box<dyn Send + Sync>>,
 }
 
 /// The readers that have found the state locked.
@@ -57,6 +61,15 @@ impl<T> StateLock<T> {
             guard.map_or(Poll::Pending, Poll::Ready)
         })
         .await
+    }
+
+    /// Keeps a large state from blocking the thread that drops the last handle, and from delaying the exit of the process.
+    pub(super) fn free_in_background(&self)
+    where
+        T: Send + Sync + 'static,
+    {
+        let owner = || Box::new(Discarded(Some(Arc::clone(&self.state)))) as _;
+        self.last_owner.get_or_init(owner);
     }
 
     fn readers(&self) -> MutexGuard<'_, Readers> {
@@ -130,6 +143,7 @@ impl<T> StateWriter<T> {
             state: Arc::new(RwLock::new(state)),
             readers: Mutex::default(),
             all_served: Condvar::new(),
+            last_owner: OnceLock::new(),
         };
         Self {
             lock: Arc::new(lock),

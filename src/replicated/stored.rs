@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes};
 
 use super::StateMachine;
 use super::capture::Capture;
-use super::document::{self, Draft};
+use super::document::{self, Specimen};
 use crate::raft::Sessions;
 use crate::raft::relay::new_sessions;
 use crate::types::message::LogPosition;
@@ -72,9 +72,15 @@ impl<T: StateMachine> Stored<T> {
     }
 
     /// Begins a snapshot that can be finished without the state. Its error is only the cause, without the words of [`unstorable`].
-    pub(super) fn capture(&self) -> Capture<Bytes> {
+    ///
+    /// `inspect` gets the encoded state before it is checked.
+    pub(super) fn capture(
+        &self,
+        inspect: impl FnOnce(&Specimen) + Send + 'static,
+    ) -> Capture<Bytes> {
         let sessions = self.sessions.encode();
-        Capture::new(&self.state, Draft::new, Draft::len, move |state| {
+        Capture::new(&self.state, Specimen::storable, move |state| {
+            inspect(&state);
             Ok(join(&sessions, state.finish::<T>()?))
         })
     }

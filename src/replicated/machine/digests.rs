@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
-use super::Task;
+use tokio::sync::oneshot;
+
+use super::{Machine, Task};
 use crate::diagnostics::notices::LineBudget;
-use crate::encoding::document::{FieldHash, Specimen};
+use crate::encoding::document::{FieldHash, Specimen, caught};
 use crate::raft::Client;
 use crate::raft::history::{Checkpoint, Digest, Field};
-use crate::replicated::capture::{Capture, Finished};
+use crate::replicated::capture::Capture;
 use crate::replicated::{StateMachine, executable};
 use crate::runtime::clock::now;
 use crate::types::id::Id;
@@ -29,36 +31,82 @@ pub(super) enum Effort {
     Against(Checkpoint),
 }
 
+impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
+    /// Begins the digest of the state after the entry at `index`. A snapshot that is due, or nearly, uses the same encoded state.
+    pub(super) async fn compare(&mut self, index: u64) -> Result<(), String> {
+        let is_due = self.report_batch(self.applied.index()).await?;
+        let effort = if self.handle.is_stopping() {
+            // The pause would delay the last writes and the handover. The node makes its digest after those.
+            tracing::debug!(
+                entry = index,
+                "this node is stopping, so it skips a comparison"
+            );
+            None
+        } else {
+            self.digests.admit(index)
+        };
+        let is_wanted = is_due || self.check.is_none() && self.snapshots.is_nearly_due();
+        if is_due && !matches!(effort, Some(Effort::Quick(_))) {
+            self.take_snapshot().await;
+        }
+        let Some(effort) = effort else {
+            return Ok(());
+        };
+        let stored = self.stored.shared().read().await;
+        if is_wanted && matches!(effort, Effort::Quick(_)) {
+            let (made, awaited) = oneshot::channel();
+            self.snapshots.begin(&stored, move |specimen| {
+                // The node may have ended.
+                let _ = made.send(caught(|| digest::<T>(index, specimen, effort)));
+            });
+            let failed = |_| Err("it cannot be encoded for a snapshot".to_owned());
+            self.digests
+                .add(async move { awaited.await.unwrap_or_else(failed) });
+        } else {
+            let capture = capture(index, &stored.state, effort);
+            self.digests.add(async { capture.finish().await.result });
+        }
+        Ok(())
+    }
+}
+
 /// Begins the digest of the state after the entry at `index`.
 pub(super) fn capture<T: StateMachine>(index: u64, state: &T, effort: Effort) -> Capture<Digest> {
-    Capture::new(state, Specimen::new, Specimen::len, move |specimen| {
-        let complete = specimen.complete()?;
-        let (fields, has_fingerprint) = match effort {
-            Effort::Quick(may_abridge) => (quick_fields::<T>(&specimen, &may_abridge)?, false),
-            Effort::Thorough => (specimen.fields::<T>(Some(&|_| true)), true),
-            Effort::Against(it) if it.complete == complete => (Vec::new(), false),
-            Effort::Against(it) if it.fields.is_empty() => (Vec::new(), true),
-            Effort::Against(it) => {
-                let is_new = |path| it.fields.get(path as u32).is_none();
-                (specimen.fields::<T>(Some(&is_new)), false)
-            }
-        };
-        let shorten = |it: &FieldHash| Field {
-            path: it.path as u32,
-            parent: it.parent as u32,
-            name: it.name as u32,
-            hash: it.hash,
-            is_default: it.is_default,
-        };
-        Ok(Digest {
-            index,
-            complete,
-            fingerprint: has_fingerprint
-                .then(|| specimen.fingerprint::<T>())
-                .transpose()?,
-            fields: fields.iter().map(shorten).collect(),
-            executable: executable::id::<T>(),
-        })
+    Capture::new(state, Specimen::new, move |it| {
+        digest::<T>(index, &it, effort)
+    })
+}
+
+fn digest<T: StateMachine>(
+    index: u64,
+    specimen: &Specimen,
+    effort: Effort,
+) -> Result<Digest, String> {
+    let (fields, has_fingerprint) = match effort {
+        Effort::Quick(may_abridge) => (quick_fields::<T>(specimen, &may_abridge)?, false),
+        Effort::Thorough => (specimen.fields::<T>(Some(&|_| true)), true),
+        Effort::Against(it) if it.complete == specimen.complete()? => (Vec::new(), false),
+        Effort::Against(it) if it.fields.is_empty() => (Vec::new(), true),
+        Effort::Against(it) => {
+            let is_new = |path| it.fields.get(path as u32).is_none();
+            (specimen.fields::<T>(Some(&is_new)), false)
+        }
+    };
+    let shorten = |it: &FieldHash| Field {
+        path: it.path as u32,
+        parent: it.parent as u32,
+        name: it.name as u32,
+        hash: it.hash,
+        is_default: it.is_default,
+    };
+    Ok(Digest {
+        index,
+        complete: specimen.complete()?,
+        fingerprint: has_fingerprint
+            .then(|| specimen.fingerprint::<T>())
+            .transpose()?,
+        fields: fields.iter().map(shorten).collect(),
+        executable: executable::id::<T>(),
     })
 }
 
@@ -112,7 +160,7 @@ type Request = (u64, bool);
 
 pub(super) struct Digests<I> {
     client: Client<I>,
-    running: Vec<(Request, Task<Finished<Digest>>)>,
+    running: Vec<(Request, Task<Result<Digest, String>>)>,
     /// The digest that began last. A node keeps only one digest, so an older one that ends later must not replace it.
     newest: Request,
     /// The types have changed since release 0.2 stored its checkpoint. After a rollback, it can check only a thorough one.
@@ -140,28 +188,33 @@ impl<I: Id> Digests<I> {
         }
     }
 
-    /// Begins the digest of the state after the entry at `index`.
-    pub(super) fn begin<T: StateMachine>(&mut self, index: u64, state: &T) {
+    /// Returns the effort for the digest after the entry at `index`, if that digest is to be [added](Self::add).
+    fn admit(&mut self, index: u64) -> Option<Effort> {
         let is_thorough = self.is_always_thorough || self.client.wants_thorough_digest();
         if (self.running.iter()).any(|(it, _)| it.0 == index && it.1 >= is_thorough) {
-            return;
+            return None;
         }
         if self.running.len() < MAX_RUNNING {
             self.newest = (index, is_thorough);
-            let capture = capture(index, state, self.effort(is_thorough));
-            self.running.push((self.newest, Box::pin(capture.finish())));
-        } else if self.lines.take(now()).is_ok() {
+            return Some(self.effort(is_thorough));
+        }
+        if self.lines.take(now()).is_ok() {
             tracing::warn!(
                 entry = index,
                 "this node skips a comparison of the replicas, because it is still computing {MAX_RUNNING} earlier digests"
             );
         }
+        None
+    }
+
+    fn add(&mut self, task: impl Future<Output = Result<Digest, String>> + Send + 'static) {
+        self.running.push((self.newest, Box::pin(task)));
     }
 
     /// Drives the digests, and reports the newest one when it is finished.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
         self.running.retain_mut(|(request, task)| {
-            let Poll::Ready(Finished { result, .. }) = task.as_mut().poll(cx) else {
+            let Poll::Ready(result) = task.as_mut().poll(cx) else {
                 return true;
             };
             if let Err(reason) = &result

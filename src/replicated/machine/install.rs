@@ -3,6 +3,7 @@
 use super::Machine;
 use crate::raft::SnapshotPart;
 use crate::replicated::StateMachine;
+use crate::replicated::capture::{Discarded, LARGE};
 use crate::replicated::stored::Stored;
 use crate::types::id::Id;
 
@@ -33,7 +34,10 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
             .take_if(|it| it.checkpoint.index <= position.index);
         self.last_command = 0;
         self.client.report_rules(&restored.sessions);
-        *self.stored.acquire().await = restored;
+        let replaced = std::mem::replace(self.stored.acquire().await, restored);
+        if snapshot.len() >= LARGE {
+            drop(Discarded(Some(replaced)));
+        }
         self.report.has_gap = true;
         self.end_batch(position.index).await
     }

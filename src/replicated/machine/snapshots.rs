@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::Task;
+use super::{Machine, Task};
 use crate::diagnostics::notices::LineBudget;
+use crate::encoding::document::Specimen;
 use crate::leadership::Leadership;
 use crate::raft::{Client, Entry};
 use crate::replicated::StateMachine;
-use crate::replicated::capture::Finished;
+use crate::replicated::capture::{Finished, LARGE};
 use crate::replicated::stored::{Stored, unstorable};
 use crate::runtime::clock::{Alarm, now, seed};
 use crate::types::id::Id;
@@ -50,6 +51,21 @@ fn interval(len: usize, random: u64) -> usize {
     len.saturating_add(least + offset).max(MIN_BYTES)
 }
 
+/// From how many bytes of entries on a snapshot may share the pause of a comparison: an eighth before `due`, within the same limits.
+fn earliest(len: usize, due: usize) -> usize {
+    interval(len, 0).max(due - due / 8)
+}
+
+impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
+    /// Begins a snapshot, unless that would delay the last writes and the handover of a stopping node. The first one is needed anyway.
+    pub(super) async fn take_snapshot(&mut self) {
+        if self.snapshots.stored_index > 0 && self.handle.is_stopping() {
+            return tracing::debug!("this node is stopping, so it postpones a snapshot");
+        }
+        (self.snapshots).begin(&*self.stored.shared().read().await, |_| {});
+    }
+}
+
 pub(super) struct Snapshots<I> {
     client: Client<I>,
     /// Knows the voters, and the name of the service.
@@ -58,6 +74,8 @@ pub(super) struct Snapshots<I> {
     new_bytes: usize,
     /// The size of those entries at which the next snapshot is due.
     due_bytes: usize,
+    /// The size of the last snapshot.
+    len: usize,
     /// The last entry of the newest stored snapshot.
     stored_index: u64,
     /// When a single node may take its next snapshot.
@@ -80,6 +98,7 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
             new_bytes: 0,
             // The first snapshot is taken at once. Otherwise a later release with another `Default` would replay the log onto another state.
             due_bytes: 0,
+            len: 0,
             stored_index: 0,
             alone_at: now() + ALONE_PAUSE,
             alarm: Alarm::default(),
@@ -97,7 +116,7 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
 
     /// A snapshot of `len` bytes that ends at `index` has replaced the state.
     pub(super) fn on_restored(&mut self, index: u64, len: usize) {
-        self.stored_index = index;
+        (self.stored_index, self.len) = (index, len);
         (self.new_bytes, self.due_bytes) = (0, interval(len, seed()));
         self.on_success();
     }
@@ -112,6 +131,18 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
         let has_grown = self.new_bytes >= self.due_bytes.saturating_add(held);
         let is_due = has_grown || self.retry_at.is_some_and(|at| at <= now());
         self.running.is_none() && (is_due || self.client.wants_snapshot())
+    }
+
+    /// Whether a snapshot would soon be due, and pause the commands again.
+    pub(super) fn is_nearly_due(&self) -> bool {
+        self.new_bytes >= earliest(self.len, self.due_bytes)
+            && self.running.is_none()
+            && !self.client.is_doubted()
+    }
+
+    /// Whether the state is large, as far as its last snapshot and the entries since then tell.
+    pub(super) fn is_large(&self) -> bool {
+        self.len.saturating_add(self.new_bytes) >= LARGE
     }
 
     /// Returns whether to [`begin`](Self::begin) a snapshot because this node is the only voter.
@@ -140,7 +171,7 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
     ) -> Result<(), String> {
         self.finish().await;
         if self.stored_index < index {
-            self.begin(stored);
+            self.begin(stored, |_| {});
             self.finish().await;
         }
         match self.stored_index < index {
@@ -159,9 +190,14 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
         .await;
     }
 
-    pub(super) fn begin<T: StateMachine>(&mut self, stored: &Stored<T>) {
+    /// `inspect` gets the encoded state before it is checked.
+    pub(super) fn begin<T: StateMachine>(
+        &mut self,
+        stored: &Stored<T>,
+        inspect: impl FnOnce(&Specimen) + Send + 'static,
+    ) {
         let (began, index, client) = (now(), stored.position.index, self.client.clone());
-        let capture = stored.capture();
+        let capture = stored.capture(inspect);
         let task = async move {
             let Finished { len, result } = capture.finish().await;
             let len = result.as_ref().map_or(len, Bytes::len);
@@ -187,7 +223,7 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
             return;
         };
         let began = *began;
-        (self.running, self.due_bytes) = (None, interval(len, seed()));
+        (self.running, self.len, self.due_bytes) = (None, len, interval(len, seed()));
         let pause = now()
             .saturating_duration_since(began)
             .saturating_mul(PAUSES);
@@ -258,5 +294,12 @@ mod tests {
             );
         }
         assert_eq!(interval(usize::MAX, u64::MAX), usize::MAX);
+    }
+
+    #[test]
+    fn a_comparison_advances_a_snapshot_by_an_eighth_and_not_below_the_least_interval() {
+        for (len, due, expected) in [(8, 40, 35), (8, 25, 24), (100, 132, 124), (0, 1, 1)] {
+            assert_eq!(earliest(len << 20, due << 20), expected << 20);
+        }
     }
 }

@@ -10,6 +10,8 @@ use crate::types::id::Id;
 impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     /// Protects the commands that a stopped node has applied against a changed `apply`.
     pub(super) async fn save(&mut self, request: SaveRequest) {
+        // This wakes the remote watchers, which would otherwise miss changes while this node hashes its state.
+        self.changes.send_modify(|_| {});
         let saved = if self.last_command <= request.covered {
             Ok(None)
         } else if request.is_alone && self.last_command > self.replayed {

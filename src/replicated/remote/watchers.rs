@@ -159,7 +159,7 @@ impl Watchers {
     ) -> Duration {
         let (handle, turn) = (source.handle, source.threads.turn().await);
         let stored = handle.lock_state(handle.deadline()).await;
-        let stored = match stored.and_then(|it| handle.check_member().map(|()| it)) {
+        let stored = match stored.and_then(|it| handle.check_watchable().map(|()| it)) {
             Ok(stored) => stored,
             Err(error) => {
                 let polls = feeds.drain().chain(arrivals.into_iter().map(|it| it.reply));

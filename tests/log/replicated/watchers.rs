@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::future::pending;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use example_support::reserved_port::ReservedPort;
@@ -28,8 +29,9 @@ use crate::ms;
 
 static RUNS: AtomicU32 = AtomicU32::new(0);
 
+/// While the flag is set, this replica cannot finish a snapshot or a digest.
 #[derive(Default, Serialize, Deserialize)]
-struct Counter(u32);
+struct Counter(u32, #[serde(skip)] Arc<AtomicBool>);
 
 impl StateMachine for Counter {
     type Command = u32;
@@ -37,6 +39,13 @@ impl StateMachine for Counter {
 
     fn apply(&mut self, count: u32, _: u32) {
         self.0 = count;
+    }
+
+    fn cheap_copy(&self) -> Option<Self> {
+        while self.1.load(SeqCst) {
+            std::thread::sleep(ms(1));
+        }
+        None
     }
 }
 
@@ -158,6 +167,37 @@ async fn a_watcher_learns_of_an_outage_and_never_goes_back() {
     let mut replies = balances.filter_map(|it| std::future::ready(it.ok()));
     assert_eq!(next(&mut replies).await, Some(2), "the end of the outage");
     stop_all([b, behind]).await;
+}
+
+#[tokio::test]
+async fn clients_move_to_other_nodes_before_a_stopping_node_has_stored_its_state() {
+    if !in_own_process(256) {
+        return;
+    }
+    let folder = Folder::new();
+    let (configs, _ports) = cluster(&folder);
+    let [first, b, c] = configs.map(|config| {
+        let node = Replicated::<Counter>::new(config).unwrap().serve_queries();
+        node.serve_clients("127.0.0.1:0", CLIENT_SECRET).unwrap()
+    });
+    let counter = first.handle().with_timeout(PATIENCE);
+    let client = client::<Counter>(&[&first, &b, &c].map(|it| it.client_addr().unwrap()));
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let first = tokio::spawn(first.run(pending::<()>(), stopped));
+    during([b, c], async {
+        let mut counts = client.changes(Query::Count);
+        counter.write(1).await.unwrap();
+        while next_count(&mut counts).await != 1 {}
+        let is_held = counter.read(|it| Arc::clone(&it.1)).await.unwrap();
+        is_held.store(true, SeqCst);
+        drop(stop);
+        support::until_async(PATIENCE, async || !counter.is_caught_up()).await;
+        client.write(2).await.unwrap();
+        assert_eq!(next_count(&mut counts).await, 2);
+        is_held.store(false, SeqCst);
+        first.await.unwrap().unwrap();
+    })
+    .await;
 }
 
 /// Relays one connection. After the abort, it keeps both sockets open, as a frozen process does.

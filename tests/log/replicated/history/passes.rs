@@ -9,10 +9,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use streamraft::raft::LogLimits;
 use streamraft::replicated::{ReplicatedHandle, StateMachine};
 
-use super::{order, refuse, stop};
+use super::{Lenient, order, refuse, stop};
 use crate::ms;
 use crate::node::Group;
-use crate::replicated::{restart, three};
+use crate::replicated::{restart, start, three};
 
 /// Far more records than a digest decodes to test their fields.
 pub(super) const MANY: u64 = 300;
@@ -23,6 +23,8 @@ thread_local! {
     /// Makes the state reject any other number of orders, except none, and counts how often that happens.
     static REQUIRED: Cell<Option<usize>> = const { Cell::new(None) };
     static REJECTED: Cell<usize> = const { Cell::new(0) };
+    /// How often a [`Counted`] state was taken for a snapshot or a digest.
+    pub(super) static CAPTURES: Cell<usize> = const { Cell::new(0) };
 }
 
 pub(super) async fn order_many<T: StateMachine<Command = u64>>(
@@ -152,4 +154,48 @@ async fn a_type_that_needs_all_records_gets_a_shortened_copy_only_once() {
     REQUIRED.set(Some(20 + MANY as usize));
     stop(&mut group, id).await;
     assert_eq!(REJECTED.take(), 0);
+}
+
+const BULK: u64 = 1_000;
+
+/// Like [`Lenient`], but an amount of [`BULK`] or more adds that many orders.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Counted {
+    amounts: Vec<u64>,
+}
+
+impl StateMachine for Counted {
+    type Command = u64;
+    type Answer = ();
+
+    fn apply(&mut self, amount: u64, _: u32) {
+        let count = if amount >= BULK { amount } else { 1 };
+        self.amounts.extend((0..count).map(|_| amount));
+    }
+
+    fn cheap_copy(&self) -> Option<Self> {
+        CAPTURES.set(CAPTURES.get() + 1);
+        None
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_and_a_comparison_that_are_due_together_share_one_pass() {
+    for amount in [7, BULK] {
+        let mut group = Group::new(3, LogLimits::default());
+        let [orders, _] = [1, 2].map(|id| start::<Lenient>(&mut group, id));
+        let (late, applying) = group.nodes.get_mut(&3).unwrap().replicate::<Counted>();
+        group.until(orders.write(amount)).await.unwrap();
+        group.run(ms(7_000)).await;
+        // Its first batch ends at the compared entry, and makes its first snapshot due.
+        CAPTURES.set(0);
+        tokio::spawn(applying);
+        group.run(ms(1)).await;
+        assert_eq!(CAPTURES.get(), 1);
+        assert!(group.nodes[&3].log().snapshot().is_some());
+        group.run(ms(4_000)).await;
+        // Only a digest that differs is repeated.
+        let agrees = amount < BULK;
+        assert_eq!((late.is_ready(), CAPTURES.get() == 1), (agrees, agrees));
+    }
 }

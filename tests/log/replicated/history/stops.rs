@@ -1,10 +1,11 @@
 //! The digest or snapshot at a stop delays neither the handover nor, for long, the stop.
 
-use streamraft::raft::{LogStoreError, Raft};
+use streamraft::raft::{LogLimits, LogStoreError, Raft};
 use support::traces::listen;
 use tokio::time::Instant;
 use tracing::Level;
 
+use super::passes::{CAPTURES, Counted};
 use super::{Lenient, crash, order, stop};
 use crate::ms;
 use crate::node::{Group, config};
@@ -75,4 +76,44 @@ async fn a_stop_succeeds_if_the_last_snapshot_fails_or_hangs() {
             log.lines()
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_node_answers_its_writes_before_it_passes_over_its_state() {
+    let (mut group, [_, id, _], [orders, ..]) = three::<Lenient>(short_log()).await;
+    order(&mut group, &orders).await;
+    let (late, applying) = group.nodes.get_mut(&id).unwrap().replicate::<Counted>();
+    // A comparison and a write wait for the state machine.
+    group.run(ms(7_000)).await;
+    let mut write = Box::pin(late.write(7));
+    assert!(futures::poll!(&mut write).is_pending());
+    group.run(ms(100)).await;
+    group.nodes.get_mut(&id).unwrap().stop();
+    tokio::spawn(applying);
+    assert_eq!((group.until(write).await, CAPTURES.get()), (Ok(()), 0));
+    while group.nodes.contains_key(&id) {
+        group.run(ms(1)).await;
+    }
+    assert_eq!(CAPTURES.get(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopped_node_does_not_pause_between_the_parts_of_its_snapshot() {
+    let mut times = Vec::new();
+    // The second snapshot has two parts.
+    for amount in [7, 30_000] {
+        let mut group = Group::new(1, LogLimits::default());
+        let orders = start::<Counted>(&mut group, 1);
+        order(&mut group, &orders).await;
+        group.until(orders.write(amount)).await.unwrap();
+        group.nodes[&1].store().trouble.borrow_mut().flush_time = ms(100);
+        let began = Instant::now();
+        stop(&mut group, 1).await;
+        times.push(began.elapsed());
+    }
+    assert_eq!(
+        (times[1] - times[0] + ms(50)).as_millis() / 100,
+        1,
+        "{times:?}"
+    );
 }

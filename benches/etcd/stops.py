@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
 """What the checks of a replicated state's history cost: stops, starts and writes, in a cluster of three and on a single node.
 
-    benches/etcd/stops.py [--sizes 1 10 100] [--nodes 3 1] [--rounds 3] [--seconds 12] [--baseline PATH] [--folder DIR]
+    benches/etcd/stops.py [--sizes 1 10 100] [--nodes 3 1] [--kinds plain] [--rounds 3] [--seconds 12] [--baseline PATH] [--folder DIR]
 
-In each round, 64 callers in the leader's process write single records of `typed.py` into a `HashMap`. Then the leader gets SIGTERM.
+In each round, 64 callers in the leader's process write single records of `typed.py` into a `HashMap`, or another kind of
+state. Their longest write depends on whether a snapshot or a comparison falls into the round, so those are counted. Then the leader gets
+SIGTERM, while a caller on another node writes every 10 ms.
 The handover lasts until another node leads, the stop until the process has exited, and the start until its first linearizable read.
 With `--baseline`, another build of `typed_node` takes its turns in the same run. The figures are the medians of the rounds.
 
@@ -22,38 +24,54 @@ from pathlib import Path
 
 from clusters import Cluster, now
 from kv import load_average
-from typed import BASELINE, Figures, Nodes, build_node, with_cpu
+from typed import BASELINE, KINDS, Figures, Nodes, build_node, with_cpu
 
-COLUMNS = {"writes per second": ",.0f", "CPU per write, µs": ".1f", "longest write, ms": ",.0f", "handover, ms": ",.0f", "stop, s": ".2f", "start, s": ".2f"}
+COLUMNS = {
+    "writes per second": ",.0f",
+    "CPU per write, µs": ".1f",
+    "longest write, ms": ",.0f",
+    "snapshots and comparisons per node": ".1f",
+    "handover, ms": ",.0f",
+    "longest write during the stop, ms": ",.0f",
+    "stop, s": ".2f",
+    "start, s": ".2f",
+}
 
 
 def measure(nodes: Nodes, seconds: float) -> Figures:
     nodes.start()
     nodes.settle()
+    captures = nodes.captures()
     load = with_cpu(nodes, lambda: nodes.burst(0, seconds))
+    captures = nodes.captures() - captures
     # A digest or snapshot that happens to be current would leave the stop nothing to do.
     nodes.ask(nodes.member(), "POST", f"import/{nodes.users}/1")
-    leader, term = nodes.member(), nodes.whole()
+    leader, other, term = nodes.member(), nodes.member(1), nodes.whole()
+    if other is not leader:
+        nodes.ask(other, "POST", "probe")
+        nodes.rest(0.1)
+        nodes.ask(other, "GET", "stats")  # its first write has opened a session
     began = nodes.lose(leader, signal.SIGTERM)
     while leader.process.poll() is None:
         nodes.rest(0.002)
-    stop, handover = now() - began, 0.0
+    stop, handover, delay = now() - began, 0.0, 0.0
     nodes.reap(leader)
-    if len(nodes.members) > 1:
+    if other is not leader:
         _, won_at = nodes.won[nodes.wait("a successor", lambda: nodes.agreed(term))]
-        handover = won_at - began
+        handover, delay = won_at - began, nodes.ask(other, "GET", "stats")["longest_ms"]
     began = now()
     nodes.spawn(leader)
     nodes.await_read(leader)
     start = now() - began
     nodes.end()
-    return dict(zip(COLUMNS, [load["per_second"], 1e6 * load["cpu"] / load["count"], load["max_ms"], 1e3 * handover, stop, start]))
+    return dict(zip(COLUMNS, [load["per_second"], 1e6 * load["cpu"] / load["count"], load["max_ms"], captures, 1e3 * handover, delay, stop, start]))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Measures stops, starts and writes of a replicated state.")
     parser.add_argument("--sizes", type=float, nargs="+", default=[1, 10, 100], metavar="MB", help="the sizes of the state")
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 1], help="the sizes of the cluster")
+    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=["plain"], help="which maps hold the state")
     parser.add_argument("--rounds", type=int, default=3, help="how often each row is measured")
     parser.add_argument("--seconds", type=float, default=12, help="how long the callers write in each round")
     parser.add_argument("--baseline", type=os.path.abspath, help="another build of typed_node, to compare with")
@@ -65,8 +83,8 @@ def main() -> None:
     folder = Path(tempfile.mkdtemp(prefix="streamraft-stops-", dir=options.folder))
     print(f"{os.cpu_count()} cores, load {load_average()}\n\n| state | nodes | {' | '.join(COLUMNS)} |\n|---|---|{'---|' * len(COLUMNS)}")
     try:
-        for count, size in product(options.nodes, options.sizes):
-            sides = {name: Nodes(node, folder / str(at), "plain", size, count) for at, (name, node) in enumerate(builds.items())}
+        for kind, count, size in product(options.kinds, options.nodes, options.sizes):
+            sides = {name: Nodes(node, folder / str(at), kind, size, count) for at, (name, node) in enumerate(builds.items())}
             rounds: dict[str, list[Figures]] = {name: [] for name in sides}
             for nodes in sides.values():
                 nodes.start()
@@ -77,7 +95,7 @@ def main() -> None:
                     rounds[name].append(measure(sides[name], options.seconds))
             for name, found in rounds.items():
                 cells = (format(statistics.median(it[column] for it in found), form) for column, form in COLUMNS.items())
-                print(f"| {name}{size:g} MB | {count} | {' | '.join(cells)} |", flush=True)
+                print(f"| {name}{size:g} MB, {kind} | {count} | {' | '.join(cells)} |", flush=True)
                 print("rates:", *(f"{it['writes per second']:,.0f}" for it in found), file=sys.stderr)
                 shutil.rmtree(sides[name].folder)
     finally:

@@ -5,7 +5,8 @@
     benches/etcd/typed.py --sizes [1 10 100] [--busy PROCESSES] [--folder DIR]
 
 The typed API runs twice: with a `HashMap`, and with an `imbl::HashMap` and `StateMachine::cheap_copy`. `--kinds plain` or
-`--kinds copy` selects one of them. Each runs with the system's allocator and with jemalloc, unless `--allocators` selects one.
+`--kinds copy` selects one of them, and `--kinds nested` a state of nested `BTreeMap`s with lists of numbers and enums.
+Each runs with the system's allocator and with jemalloc, unless `--allocators` selects one.
 With `--baseline PATH`, another build of `typed_node` takes its turns in the same run.
 
 **Beside etcd.** All rows have 64 callers, each of which waits for its answer. Over HTTP and gRPC, they are spread evenly over all
@@ -50,7 +51,7 @@ from kv import SHARED, Kvs, Side, disk, load_average
 
 CALLERS = 64
 USERS_PER_MEGABYTE = 4_500  # as MessagePack, with their keys
-KINDS = {"plain": "typed", "copy": "typed with `cheap_copy`"}
+KINDS = {"plain": "typed", "copy": "typed with `cheap_copy`", "nested": "typed with nested maps"}
 ALLOCATORS = {"system": "", "jemalloc": "jemalloc: "}  # with the prefixes of their rows
 BASELINE = "baseline: "
 TARGETS = ["--package=streamraft-benches", "--package=example-kv", "--example=typed_node", "--example=kv_bench"]
@@ -323,11 +324,11 @@ def measure_busy_host(nodes: Nodes, processes: int) -> list[str]:
 def print_sizes(sizes: list[float], kinds: list[str], busy: int, builds: Builds, folder: Path) -> None:
     print(f"{os.cpu_count()} cores, load {load_average()}; {disk(folder):,.0f} synced writes of 4 KiB per second")
     columns = ["writes", "memory", "disk", "snapshot"] if busy else ["pause", "memory", "disk", "restart", "its CPU time"]
-    print(f"\n| encoded state | `cheap_copy` | {' | '.join(columns)} |\n|---|---|{'---|' * len(columns)}")
+    print(f"\n| encoded state | kind | {' | '.join(columns)} |\n|---|---|{'---|' * len(columns)}")
     for size, kind, (prefix, node) in product(sizes, kinds, builds.items()):
         nodes = Nodes(node, folder / kind, kind, size)
         figures = measure_busy_host(nodes, busy) if busy else measure_size(nodes)
-        print(f"| {prefix}{size:g} MB | {'yes' if kind == 'copy' else 'no'} | {' | '.join(figures)} |", flush=True)
+        print(f"| {prefix}{size:g} MB | {KINDS[kind]} | {' | '.join(figures)} |", flush=True)
         shutil.rmtree(nodes.folder)
 
 
@@ -345,7 +346,7 @@ def main() -> None:
     parser.add_argument("--megabytes", type=float, default=10, help="the size of the state")
     parser.add_argument("--sizes", type=float, nargs="*", metavar="MB", help="measure these sizes instead, by default 1, 10 and 100")
     parser.add_argument("--busy", type=int, default=0, metavar="PROCESSES", help="with --sizes, measure peaks beside busy processes")
-    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS), help="which maps hold the state")
+    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=["plain", "copy"], help="which maps hold the state")
     parser.add_argument("--allocators", nargs="+", choices=ALLOCATORS, default=list(ALLOCATORS), help="which allocators the nodes use")
     parser.add_argument("--writes-only", action="store_true", help="measure only writes over HTTP, and etcd's over gRPC")
     parser.add_argument("--baseline", type=os.path.abspath, help="another build of typed_node, to compare with")

@@ -1,7 +1,7 @@
 //! One node of a replicated map of user records, for `typed.py`. The `NODE_*` variables configure it.
 //!
 //! `typed_node plain PORT` keeps the records in a `HashMap`. `typed_node copy PORT` keeps them in an `imbl::HashMap`, and implements
-//! `StateMachine::cheap_copy`. The feature `jemalloc` replaces the system's allocator.
+//! `StateMachine::cheap_copy`. `typed_node nested PORT` turns them into a state of another shape. The feature `jemalloc` replaces the system's allocator.
 //!
 //! For `operate.py`, `typed_node watch ADDRESSES COUNT` and `typed_node backup FILE` are clients of such nodes.
 //!
@@ -13,10 +13,12 @@
 //! | `POST /probe` | Starts one caller that writes every 10 ms. |
 //! | `GET /stats` | Returns the number of snapshots and comparisons, and the probe's longest write since the last such request. |
 
+mod nested;
 #[path = "../../examples/kv/bench/load/user.rs"]
 mod user;
 mod watch;
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::error::Error;
 use std::future::pending;
@@ -80,7 +82,7 @@ trait Map: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'stati
     const IS_CHEAP_TO_COPY: bool;
 
     fn put(&mut self, key: String, user: User);
-    fn find(&self, key: &str) -> Option<&User>;
+    fn find(&self, key: &str) -> Option<Cow<'_, User>>;
 }
 
 impl Map for HashMap<String, User> {
@@ -90,8 +92,8 @@ impl Map for HashMap<String, User> {
         self.insert(key, user);
     }
 
-    fn find(&self, key: &str) -> Option<&User> {
-        self.get(key)
+    fn find(&self, key: &str) -> Option<Cow<'_, User>> {
+        self.get(key).map(Cow::Borrowed)
     }
 }
 
@@ -102,8 +104,8 @@ impl Map for imbl::HashMap<String, User> {
         self.insert(key, user);
     }
 
-    fn find(&self, key: &str) -> Option<&User> {
-        self.get(key)
+    fn find(&self, key: &str) -> Option<Cow<'_, User>> {
+        self.get(key).map(Cow::Borrowed)
     }
 }
 
@@ -212,7 +214,7 @@ fn failed(error: impl Into<Failure>) -> (StatusCode, String) {
 }
 
 async fn read<M: Map>(State(users): State<Handle<M>>, Path(key): Path<String>) -> Response {
-    let json = users.read(|users| users.0.find(&key).map(serde_json::to_string));
+    let json = users.read(|users| users.0.find(&key).as_ref().map(serde_json::to_string));
     let json = json.await.map_err(failed)?;
     json.ok_or((StatusCode::NOT_FOUND, key))?.map_err(failed)
 }
@@ -289,13 +291,13 @@ async fn print_states(mut leadership: Leadership) {
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    const USAGE: &str =
-        "usage: typed_node plain PORT | copy PORT | watch ADDRESSES COUNT | backup FILE";
+    const USAGE: &str = "usage: typed_node plain PORT | copy PORT | nested PORT | watch ADDRESSES COUNT | backup FILE";
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let listen = |port| TcpListener::bind(format!("127.0.0.1:{port}"));
     match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
         ["plain", port] => serve::<HashMap<String, User>>(listen(port).await?).await?,
         ["copy", port] => serve::<imbl::HashMap<String, User>>(listen(port).await?).await?,
+        ["nested", port] => serve::<nested::Nested>(listen(port).await?).await?,
         ["watch", addresses, count] => println!("{}", watch(addresses, count.parse()?).await?),
         ["backup", file] => println!("{:?}", Admin::from_env("NODE")?.backup(file).await?),
         _ => return Err(USAGE.into()),

@@ -115,7 +115,7 @@ pub(super) trait Observer {
 
 pub(super) struct Pass<O> {
     pub(super) observer: O,
-    /// All ones if names count, and 0 otherwise. A branch would cost more than the hashes of constant names.
+    /// All ones in the strict mode, in which the hashes of names count, and 0 otherwise.
     name_mask: u64,
     /// The number of open values, including each `Some` and each newtype.
     levels: usize,

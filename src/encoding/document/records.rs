@@ -116,7 +116,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Reads the markers of the `MessagePack` specification as bytes, because a conversion to [`Marker`] doubles the time of a walk.
+    /// Reads the markers of the `MessagePack` specification as bytes, because the conversions of [`Marker`] cost a call each.
     #[inline(always)]
     pub(super) fn next(&mut self) -> Option<Token<'a>> {
         let marker = *self.bytes.get(self.at)?;

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::handle::Shared;
 use super::{ReplicatedHandle, RequestError, StateMachine};
 use crate::runtime::clock::now;
 use crate::types::state::NodeState;
@@ -48,18 +49,13 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         *self.shared.caught_up.borrow() && !is_removed && !self.shared.writes.is_closed()
     }
 
-    /// Whether this node only finishes the requests that it has accepted, and then stops.
-    pub(super) fn is_stopping(&self) -> bool {
-        self.shared.writes.is_closed() && !self.shared.activity.borrow().has_left
-    }
-
     /// Returns why this node is not [ready](Self::is_ready).
     pub(super) fn explain_unready(&self, state: &NodeState) -> Option<&'static str> {
         if self.is_ready() {
             return None;
         }
         let has_caught_up = *self.shared.caught_up.borrow();
-        let is_stopping = self.is_stopping();
+        let is_stopping = self.shared.is_stopping();
         let (activity, now) = (self.shared.activity.borrow(), now());
         let obstacle = activity.obstacle(now.checked_sub(RECENT).unwrap_or(now), now);
         let is_shrinking = state.voters().iter().any(|id| !state.target().contains(id));
@@ -100,7 +96,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
 
     /// Also fails on a stopping node, so that its watchers move to another one before it stores its state.
     pub(super) fn check_watchable(&self) -> Result<(), RequestError> {
-        match self.is_stopping() {
+        match self.shared.is_stopping() {
             true => Err(RequestError::Stopped),
             false => self.check_member(),
         }
@@ -112,5 +108,12 @@ impl<T: StateMachine> ReplicatedHandle<T> {
             return Err(RequestError::Unavailable(cause.to_owned()));
         }
         Ok(())
+    }
+}
+
+impl<T> Shared<T> {
+    /// Whether this node only finishes the requests that it has accepted, and then stops.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.writes.is_closed() && !self.activity.borrow().has_left
     }
 }

@@ -35,7 +35,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     /// Begins the digest of the state after the entry at `index`. A snapshot that is due, or nearly, uses the same encoded state.
     pub(super) async fn compare(&mut self, index: u64) -> Result<(), String> {
         let is_due = self.report_batch(self.applied.index()).await?;
-        let effort = if self.handle.is_stopping() {
+        let effort = if self.is_stopping() {
             // The pause would delay the last writes and the handover. The node makes its digest after those.
             tracing::debug!(
                 entry = index,

@@ -59,7 +59,7 @@ fn earliest(len: usize, due: usize) -> usize {
 impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     /// Begins a snapshot, unless that would delay the last writes and the handover of a stopping node. The first one is needed anyway.
     pub(super) async fn take_snapshot(&mut self) {
-        if self.snapshots.stored_index > 0 && self.handle.is_stopping() {
+        if self.snapshots.stored_index > 0 && self.is_stopping() {
             return tracing::debug!("this node is stopping, so it postpones a snapshot");
         }
         (self.snapshots).begin(&*self.stored.shared().read().await, |_| {});

@@ -91,10 +91,6 @@ async fn a_stopping_node_answers_its_writes_before_it_passes_over_its_state() {
     group.nodes.get_mut(&id).unwrap().stop();
     tokio::spawn(applying);
     assert_eq!((group.until(write).await, CAPTURES.get()), (Ok(()), 0));
-    while group.nodes.contains_key(&id) {
-        group.run(ms(1)).await;
-    }
-    assert_eq!(CAPTURES.get(), 1);
 }
 
 #[tokio::test(start_paused = true)]

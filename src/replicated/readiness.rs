@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::handle::Shared;
 use super::{ReplicatedHandle, RequestError, StateMachine};
 use crate::runtime::clock::now;
 use crate::types::state::NodeState;
@@ -54,7 +55,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
             return None;
         }
         let has_caught_up = *self.shared.caught_up.borrow();
-        let is_stopping = self.shared.writes.is_closed();
+        let is_stopping = self.shared.is_stopping();
         let (activity, now) = (self.shared.activity.borrow(), now());
         let obstacle = activity.obstacle(now.checked_sub(RECENT).unwrap_or(now), now);
         let is_shrinking = state.voters().iter().any(|id| !state.target().contains(id));
@@ -93,11 +94,26 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         self.check_agreement()
     }
 
+    /// Also fails on a stopping node, so that its watchers move to another one before it stores its state.
+    pub(super) fn check_watchable(&self) -> Result<(), RequestError> {
+        match self.shared.is_stopping() {
+            true => Err(RequestError::Stopped),
+            false => self.check_member(),
+        }
+    }
+
     pub(super) fn check_agreement(&self) -> Result<(), RequestError> {
         if self.shared.activity.borrow().is_outvoted {
             let cause = "this node's state differs from that of a majority: use another node";
             return Err(RequestError::Unavailable(cause.to_owned()));
         }
         Ok(())
+    }
+}
+
+impl<T> Shared<T> {
+    /// Whether this node only finishes the requests that it has accepted, and then stops.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.writes.is_closed() && !self.activity.borrow().has_left
     }
 }

@@ -20,7 +20,7 @@ const LAST_PART: usize = 64 << 10;
 /// The pause after each part, as a multiple of the time that the part took. Entries have the disk meanwhile.
 const PAUSES: u32 = 2;
 
-/// How many parts a stopped node writes with one flush.
+/// How many parts of its last snapshot a stopped node writes with one flush.
 const PARTS_AT_STOP: u64 = 8;
 
 /// Another thread frees a snapshot from this size on. Freeing 1 GB takes a tenth of a second.
@@ -51,14 +51,14 @@ impl Compaction {
     }
 
     /// Writes the next part: some time after the previous one has become durable, or as soon as the log has grown. Returns the result
-    /// at the end.
+    /// at the end. `is_last`: the node's exit waits for this snapshot, and no entry needs the disk.
     pub(super) fn advance<I: Id>(
         &mut self,
         core: &mut Replication<I>,
         now: Instant,
+        is_last: bool,
     ) -> Option<Result<(), CompactError>> {
-        // A stopped node has no entries that could wait for the disk, and its exit waits for this snapshot.
-        let (pauses, parts) = match core.election().is_stopped() {
+        let (pauses, parts) = match is_last {
             true => (0, PARTS_AT_STOP),
             false => (PAUSES, 1),
         };

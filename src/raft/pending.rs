@@ -36,6 +36,9 @@ pub(super) struct PendingRequests<I> {
     blocked: Option<Admitted<I>>,
     bulk: BulkQueue<I>,
     compaction: Option<(Compaction, Sender<Result<(), CompactError>>)>,
+    /// A single node has asked for the snapshot of its stop. Any other snapshot keeps its pauses, in which a stopped node can store
+    /// its digest and exit.
+    pub(super) awaits_last_snapshot: bool,
     /// The last entry that the state machine has applied, if its state comes from another log.
     pub(super) foreign_state: Option<u64>,
     /// The first entry of this leader's term, while its jobs wait for the state machine to apply that entry.
@@ -93,6 +96,7 @@ impl<I: Id> PendingRequests<I> {
             blocked: None,
             bulk: BulkQueue::new(),
             compaction: None,
+            awaits_last_snapshot: false,
             foreign_state: None,
             term_start: None,
             ready_term: None,
@@ -210,7 +214,7 @@ impl<I: Id> PendingRequests<I> {
 
     fn write_snapshot(&mut self, core: &mut Replication<I>, now: Instant) {
         if let Some((compaction, _)) = &mut self.compaction
-            && let Some(result) = compaction.advance(core, now)
+            && let Some(result) = compaction.advance(core, now, self.awaits_last_snapshot)
             && let Some((_, reply)) = self.compaction.take()
         {
             respond(reply, result);

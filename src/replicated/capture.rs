@@ -8,7 +8,7 @@ use crate::encoding::document::Specimen;
 use crate::runtime::blocking;
 
 /// From this size on, a state is checked, hashed and freed on another thread, while commands continue.
-pub(super) const LARGE: usize = 256 << 10;
+const LARGE: usize = 256 << 10;
 
 /// The remaining work on a state, which does not need the original.
 pub(super) struct Capture<R> {

@@ -121,6 +121,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             None => {
                 let (reply, answer) = oneshot::channel();
                 let is_alone = matches!(self.core.state().voters(), [only] if only == self.core.election().node_id());
+                self.pending.awaits_last_snapshot = is_alone;
                 // A request that is not delivered fails, because its reply is dropped.
                 let _ = save.requests.try_send(SaveRequest {
                     covered,

@@ -35,6 +35,8 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     /// Begins the digest of the state after the entry at `index`. A snapshot that is due, or nearly, uses the same encoded state.
     pub(super) async fn compare(&mut self, index: u64) -> Result<(), String> {
         let is_due = self.report_batch(self.applied.index()).await?;
+        // A release with a changed `apply` must get its first verdict before it replaces the log from which a rollback would start.
+        let has_compared = self.digests.newest.0 != 0;
         let effort = if self.is_stopping() {
             // The pause would delay the last writes and the handover. The node makes its digest after those.
             tracing::debug!(
@@ -45,7 +47,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         } else {
             self.digests.admit(index)
         };
-        let is_wanted = is_due || self.check.is_none() && self.snapshots.is_nearly_due();
+        let is_wanted = is_due || has_compared && self.check.is_none() && self.snapshots.is_nearly_due();
         if is_due && !matches!(effort, Some(Effort::Quick(_))) {
             self.take_snapshot().await;
         }

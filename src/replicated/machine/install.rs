@@ -3,7 +3,7 @@
 use super::Machine;
 use crate::raft::SnapshotPart;
 use crate::replicated::StateMachine;
-use crate::replicated::capture::{Discarded, LARGE};
+use crate::replicated::capture::Discarded;
 use crate::replicated::stored::Stored;
 use crate::types::id::Id;
 
@@ -29,13 +29,14 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         let restored = Stored::decode_dropping(&snapshot, position, may_drop);
         let restored =
             restored.map_err(|it| format!("snapshot at entry {}: {it}", position.index))?;
+        let was_large = self.snapshots.is_large();
         self.snapshots.on_restored(position.index, snapshot.len());
         self.check
             .take_if(|it| it.checkpoint.index <= position.index);
         self.last_command = 0;
         self.client.report_rules(&restored.sessions);
         let replaced = std::mem::replace(self.stored.acquire().await, restored);
-        if snapshot.len() >= LARGE {
+        if was_large {
             drop(Discarded(Some(replaced)));
         }
         self.report.has_gap = true;

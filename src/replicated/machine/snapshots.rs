@@ -12,7 +12,7 @@ use crate::encoding::document::Specimen;
 use crate::leadership::Leadership;
 use crate::raft::{Client, Entry};
 use crate::replicated::StateMachine;
-use crate::replicated::capture::{Finished, LARGE};
+use crate::replicated::capture::Finished;
 use crate::replicated::stored::{Stored, unstorable};
 use crate::runtime::clock::{Alarm, now, seed};
 use crate::types::id::Id;
@@ -140,9 +140,10 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
             && !self.client.is_doubted()
     }
 
-    /// Whether the state is large, as far as its last snapshot and the entries since then tell.
+    /// Whether the state is slow to free, as far as its last snapshot and the entries since then tell.
     pub(super) fn is_large(&self) -> bool {
-        self.len.saturating_add(self.new_bytes) >= LARGE
+        const SLOW_TO_FREE: usize = 16 << 20;
+        self.len.saturating_add(self.new_bytes) >= SLOW_TO_FREE
     }
 
     /// Returns whether to [`begin`](Self::begin) a snapshot because this node is the only voter.

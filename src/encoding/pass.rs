@@ -415,7 +415,7 @@ impl<O: Observer> Parts<'_, O> {
         Ok(())
     }
 
-    /// The compiler computes the hash of a constant name only if this function is part of its caller. Without optimization, that
+    /// The compiler computes the hash of a constant name only if this function is part of its caller. In a debug build, that
     /// would only enlarge the stack frame of a struct with many fields.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn field<T: Serialize + ?Sized>(&mut self, name: Name, value: &T) -> Result<(), Error> {

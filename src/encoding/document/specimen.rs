@@ -37,7 +37,7 @@ impl Specimen {
     }
 
     /// A specimen that can [become a document](Self::finish) afterwards, so that one pass serves a digest and a snapshot. Its
-    /// [`fingerprint`](Self::fingerprint) is not that of other releases.
+    /// [`fingerprint`](Self::fingerprint) is not that of other releases, and fewer of its fields may count as defaults.
     pub(crate) fn storable<T: Serialize>(value: &T) -> Result<Self, String> {
         Self::with_mode(value, Mode::Strict)
     }

@@ -103,7 +103,22 @@ struct Open {
     entry: Entry,
 }
 
+/// Without optimization, a derived `serialize` keeps several copies of this on the stack for each variant of its enum. Unless it is
+/// small, a recursive enum overflows the stack before it reaches the limit of nesting.
+#[cfg(debug_assertions)]
+type Held = Box<Open>;
+#[cfg(not(debug_assertions))]
+type Held = Open;
+
 impl Open {
+    #[inline(always)]
+    fn hold(self) -> Held {
+        cfg_select! {
+            debug_assertions => Box::new(self),
+            _ => self,
+        }
+    }
+
     /// Adds the hash of a name or a tag to the kind.
     #[inline]
     fn describe(&mut self, hash: u64) {
@@ -224,7 +239,7 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
     const IS_HUMAN_READABLE: bool = true;
     const NEEDS_DIGESTS: bool = TAKES_NOTES;
 
-    type Open = Open;
+    type Open = Held;
 
     #[inline]
     fn output(&mut self) -> Option<&mut Vec<u8>> {
@@ -232,8 +247,8 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
     }
 
     #[inline(always)]
-    fn open(&mut self, form: Form, len: Option<usize>, types: [Name; 2]) -> Result<Open, Error> {
-        let mut open = self.begin(form, len)?;
+    fn open(&mut self, form: Form, len: Option<usize>, types: [Name; 2]) -> Result<Held, Error> {
+        let mut open = self.begin(form, len)?.hold();
         if TAKES_NOTES && matches!(form, Form::Struct | Form::Map) {
             open.describe(fast_hash(types[0].as_bytes()));
             open.describe(fast_hash(types[1].as_bytes()));
@@ -242,7 +257,7 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
     }
 
     #[inline(always)]
-    fn declare(&mut self, open: &mut Open, field: Name, hash: u64) {
+    fn declare(&mut self, open: &mut Held, field: Name, hash: u64) {
         if TAKES_NOTES {
             open.describe(hash);
             self.note_name(field, hash, Role::Field);
@@ -252,13 +267,13 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
     #[inline(always)]
     fn enter(
         &mut self,
-        open: &mut Open,
+        open: &mut Held,
         step: Step<'static>,
         _: Option<Name>,
     ) -> Result<(), Error> {
         if let Step::Variant(_, name) = step {
             // A map with one entry encloses the content of a variant.
-            *open = self.begin(Form::Map, Some(1))?;
+            *open = self.begin(Form::Map, Some(1))?.hold();
             if TAKES_NOTES {
                 self.note_name(name, fast_hash(name.as_bytes()), Role::Variant);
             }
@@ -287,7 +302,7 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
     }
 
     #[inline(always)]
-    fn leave(&mut self, open: &mut Open, step: Step<'static>, digest: u64, is_literal: bool) {
+    fn leave(&mut self, open: &mut Held, step: Step<'static>, digest: u64, is_literal: bool) {
         if self.failure.is_some() {
             self.abandon(open, step);
         }
@@ -316,7 +331,7 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
     }
 
     #[inline(always)]
-    fn abandon(&mut self, open: &Open, step: Step<'static>) {
+    fn abandon(&mut self, open: &Held, step: Step<'static>) {
         let has_key = matches!(step, Step::Value | Step::Field(_) | Step::Variant(..));
         if !matches!(step, Step::Some) {
             self.unwind(open.depth, has_key.then_some(open.entry.start), open.count);
@@ -324,7 +339,7 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
     }
 
     #[inline]
-    fn skip(&mut self, open: &mut Open, field: Name) {
+    fn skip(&mut self, open: &mut Held, field: Name) {
         if TAKES_NOTES {
             let hash = fast_hash(field.as_bytes());
             open.describe(hash);
@@ -333,7 +348,7 @@ impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
     }
 
     #[inline(always)]
-    fn close(&mut self, open: Open, collection: Option<Name>) -> Result<(), Error> {
+    fn close(&mut self, open: Held, collection: Option<Name>) -> Result<(), Error> {
         let form = open.form;
         self.depth = open.depth - 1;
         if TAKES_NOTES

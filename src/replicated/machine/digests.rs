@@ -47,7 +47,8 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         } else {
             self.digests.admit(index)
         };
-        let is_wanted = is_due || has_compared && self.check.is_none() && self.snapshots.is_nearly_due();
+        let is_wanted =
+            is_due || has_compared && self.check.is_none() && self.snapshots.is_nearly_due();
         if is_due && !matches!(effort, Some(Effort::Quick(_))) {
             self.take_snapshot().await;
         }

@@ -112,3 +112,20 @@ fn no_depth_overflows_a_stack_of_one_mebibyte() {
     let thread = std::thread::Builder::new().stack_size(1 << 20).spawn(check);
     thread.unwrap().join().unwrap();
 }
+
+/// The frames of a debug build grow with the number of variants.
+#[test]
+#[cfg(debug_assertions)]
+fn a_recursive_enum_with_many_variants_reaches_the_limit_on_the_stack_of_a_task() {
+    types! {
+        enum Rule {
+            Not(Box<Rule>), A { a: u8 }, B { b: u8 }, C { c: u8 }, D { d: u8 }, E { e: u8 }, F { f: u8 }, G { g: u8 }, H { h: u8 },
+        }
+    }
+    let check = || {
+        let rule = (0..300).fold(Rule::A { a: 0 }, |inner, _| Rule::Not(inner.into()));
+        assert!(encode(&rule).unwrap_err().contains("too deeply"));
+    };
+    let thread = std::thread::Builder::new().stack_size(2 << 20).spawn(check);
+    thread.unwrap().join().unwrap();
+}

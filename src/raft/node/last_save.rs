@@ -25,8 +25,7 @@ use crate::raft::store::LogStore;
 use crate::runtime::flag::Flag;
 use crate::types::id::Id;
 
-/// How long the state machine may need to take the request, and how long the whole step may last. Both count from the request, because
-/// a state machine that was stuck before it, as in a slow start, may have recovered.
+/// How long the state machine may be stuck before it takes the request, and how long the whole step may last.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -75,7 +74,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let began = save.began?;
         Some(match save.is_taken.is_raised() {
             true => began + SAVE_TIMEOUT,
-            false => began + TAKE_TIMEOUT,
+            false => self.watchdog.stuck_since(&self.applied).unwrap_or(began) + TAKE_TIMEOUT,
         })
     }
 

@@ -91,7 +91,7 @@ fn count_one((work, name, nodes): &(&str, &str, u64)) -> io::Result<u64> {
     let mut program = env::current_exe()?;
     match *work {
         "driven" => program.set_file_name("drivers"),
-        "write" => program.set_file_name("typed"),
+        "write" | "stop" => program.set_file_name("typed"),
         _ => {}
     }
     let output = Command::new("valgrind")

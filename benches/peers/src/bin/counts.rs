@@ -29,10 +29,12 @@ const WORKS: [(&str, &str); 13] = [
 const SIZES: [u64; 2] = [3, 5];
 
 /// The workloads that are counted for one number of nodes.
-const ITEMS: [(&str, &str, u64); 3] = [
+const ITEMS: [(&str, &str, u64); 5] = [
     ("item", "gate", 1),
     ("write", "one-release", 3),
     ("write", "canary", 3),
+    ("stop", "digest", 3),
+    ("stop", "snapshot", 1),
 ];
 
 /// By how many percent a newly written limit exceeds the count.

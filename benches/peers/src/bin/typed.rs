@@ -1,9 +1,12 @@
 //! A write to a typed state, while all members run one release, and while they check its command for another one.
 //!
 //! valgrind runs `typed write NAME NODES` for `counts`. The leader takes each write. With `canary`, all followers run another release.
+//!
+//! `typed stop NAME NODES` counts the stop of a leader with a state of records. A member makes a digest, and a single node a snapshot.
 
+use std::collections::BTreeMap;
 use std::env;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -14,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use streamraft::MsgRouter;
 use streamraft::raft::{LogLimits, MemoryLog, Raft};
 use streamraft::replicated::StateMachine;
+use tokio::runtime::Runtime;
 use tokio::task::unconstrained;
 
 use peers::callgrind::{TIMES, measured};
@@ -41,10 +45,59 @@ impl<const RELEASE: u8> StateMachine for Bank<RELEASE> {
     }
 }
 
+/// The count of a stop is that of this many records. More would make the state large enough for another thread, which is not counted.
+const RECORDS_PER_COUNT: u64 = 10;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Users(BTreeMap<u64, User>);
+
+#[derive(Serialize, Deserialize)]
+struct User {
+    name: String,
+    logins: u64,
+    roles: Vec<String>,
+    phone: Option<String>,
+}
+
+impl StateMachine for Users {
+    /// The number of users to create.
+    type Command = u64;
+    type Answer = ();
+
+    fn apply(&mut self, count: u64, _: u32) {
+        let user = |id| User {
+            name: format!("user {id}"),
+            logins: id % 1_000,
+            roles: vec!["reader".to_owned()],
+            phone: None,
+        };
+        self.0.extend((0..count).map(|id| (id, user(id))));
+    }
+}
+
 struct Node {
     raft: Raft<MemoryLog<u64>, u64>,
     applying: LocalBoxFuture<'static, ()>,
     is_due: bool,
+}
+
+/// Starts the nodes. `replicate` gives each one its state machine.
+fn start(
+    runtime: &Runtime,
+    count: u64,
+    mut replicate: impl FnMut(&mut Raft<MemoryLog<u64>, u64>) -> LocalBoxFuture<'static, ()>,
+) -> Vec<Node> {
+    let _guard = runtime.enter();
+    let node = |config| {
+        let mut raft =
+            Raft::new(config, LogLimits::default(), MemoryLog::new()).expect("good settings");
+        Node {
+            applying: replicate(&mut raft),
+            raft,
+            is_due: true,
+        }
+    };
+    configs(count).into_iter().map(node).collect()
 }
 
 /// Polls every node, and polls those that receive messages again, until no messages are left.
@@ -79,30 +132,46 @@ fn during<F: Future>(nodes: &mut [Node], work: F) -> impl Future<Output = F::Out
 }
 
 fn main() {
-    let arguments: Vec<_> = env::args().skip(2).collect();
-    let [name, count] = &arguments[..] else {
-        panic!("usage: typed write one-release|canary NODES");
+    let arguments: Vec<_> = env::args().skip(1).collect();
+    let [work, name, count] = &arguments[..] else {
+        panic!("usage: typed write one-release|canary NODES, or typed stop NAME NODES");
     };
-    let (runtime, mut handles) = (runtime(EVENT_INTERVAL), Vec::new());
-    let node = |config| {
+    let (runtime, count) = (runtime(EVENT_INTERVAL), count.parse().expect("a number"));
+    match work.as_str() {
+        "stop" => count_stop(&runtime, count),
+        _ => count_writes(&runtime, count, name == "canary"),
+    }
+}
+
+fn count_stop(runtime: &Runtime, count: u64) {
+    let mut handles = Vec::new();
+    let mut nodes = start(runtime, count, |raft| {
+        let (handle, applying) = raft.replicate::<Users>();
+        handles.push(handle);
+        applying.then(|()| pending()).boxed_local()
+    });
+    runtime.block_on(during(&mut nodes, async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let written = handles[0].write(TIMES as u64 * RECORDS_PER_COUNT).await;
+        written.expect("it is applied");
+    }));
+    measured(&mut || {
         let _guard = runtime.enter();
-        let mut raft =
-            Raft::new(config, LogLimits::default(), MemoryLog::new()).expect("good settings");
-        let applying = if name == "canary" && !handles.is_empty() {
-            raft.replicate::<Bank<1>>().1.boxed_local()
-        } else {
-            let (handle, applying) = raft.replicate::<Bank<2>>();
-            handles.push(handle);
-            applying.boxed_local()
-        };
-        Node {
-            raft,
-            applying,
-            is_due: true,
+        nodes[0].raft.stop();
+        runtime.block_on(during(&mut nodes, handles[0].ended()));
+    });
+}
+
+fn count_writes(runtime: &Runtime, count: u64, has_canary: bool) {
+    let mut handles = Vec::new();
+    let mut nodes = start(runtime, count, |raft| {
+        if has_canary && !handles.is_empty() {
+            return raft.replicate::<Bank<1>>().1.boxed_local();
         }
-    };
-    let configs = configs(count.parse().expect("a number"));
-    let mut nodes: Vec<_> = configs.into_iter().map(node).collect();
+        let (handle, applying) = raft.replicate::<Bank<2>>();
+        handles.push(handle);
+        applying.boxed_local()
+    });
     let write = async || {
         for amount in 0..TIMES as u64 {
             let account = "alice".to_owned();

@@ -210,7 +210,11 @@ async fn a_claim_waits_for_the_transactions_that_it_cannot_end() {
         let table = sql("-- Once:");
         let (table, _) = table.split_once("\n\n").unwrap();
         database.session("app").await.run(table).await.unwrap();
-        database.install().await;
+        let owner = database.install().await;
+        // A job's first claim inserts its row. Under `serializable`, such claims can fail if they overlap, because they share an index page.
+        for (job, token) in [(database.name.as_str(), 5), ("stuck", 7), ("twice", 7)] {
+            owner.claim(job, token).await.unwrap();
+        }
         // These cases run concurrently, because each of them waits for a timeout.
         tokio::join!(
             a_rolling_update_from_the_short_recipe_and_back(database),
@@ -258,7 +262,6 @@ async fn a_rolling_update_from_the_short_recipe_and_back(database: &Database<'_>
 
 async fn a_role_without_the_privilege_waits(database: &Database<'_>) {
     let (job, new) = (&database.name, database.session("rival").await);
-    new.claim(job, 5).await.unwrap();
     let old = database.transaction(job, 5).await;
     let mut claim = pin!(new.claim(job, 6));
     assert_waits(claim.as_mut(), database).await;
@@ -281,7 +284,6 @@ async fn a_role_without_the_privilege_waits(database: &Database<'_>) {
 
 async fn a_claim_gives_up(database: &Database<'_>) {
     let new = database.session("rival").await;
-    new.claim("stuck", 7).await.unwrap();
     let old = database.transaction("stuck", 7).await;
     let places = "pg_stat_activity or pg_prepared_xacts";
     assert_refused(new.claim("stuck", 8).await, places);
@@ -291,7 +293,6 @@ async fn a_claim_gives_up(database: &Database<'_>) {
 /// The claim waits 13 s for the advisory lock, and then for the row. Another 15 s for the row would exceed the statement's timeout.
 async fn the_waits_of_a_claim_share_one_deadline(database: &Database<'_>) {
     let new = database.session("rival").await;
-    new.claim("twice", 7).await.unwrap();
     let reader = database.session("app").await;
     let lock = "begin; select from fence where job = 'twice' for share";
     reader.run(lock).await.unwrap();

@@ -1,6 +1,7 @@
 //! The contract of `MemoryNetwork` and its transports.
 
 mod job;
+mod manual;
 mod nodes;
 
 use std::task::Context;
@@ -42,10 +43,14 @@ fn heard(all: &mut [Transport; 4]) -> [Vec<Packet>; 4] {
 }
 
 #[test]
-fn the_guide_shows_the_test_of_a_job() {
+fn the_guide_shows_the_tests_of_a_job() {
     let shown = support::pages::snippets("src/guide/jobs.md", "rust");
-    let tested = include_str!("memory/job.rs").trim();
-    assert!(shown.iter().any(|it| it.trim() == tested));
+    for tested in [
+        include_str!("memory/job.rs"),
+        include_str!("memory/manual.rs"),
+    ] {
+        assert!(shown.iter().any(|it| it.trim() == tested.trim()));
+    }
 }
 
 #[test]

@@ -56,7 +56,7 @@ const RESIDUE: u32 = 0x2144_DF1C;
 #[non_exhaustive]
 pub struct BackupInfo {
     /// The [name](crate::ReplicaConfig::new) of the service. `None` if the node was no [`Replicated`](crate::replicated::Replicated), or ran
-    /// 0.1.14 or earlier.
+    /// a release before 0.2.
     pub service: Option<String>,
     /// When the backup was taken, to the second, by the node's clock. `None` if the node ran 0.2 or earlier.
     pub time: Option<SystemTime>,

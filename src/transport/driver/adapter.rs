@@ -126,6 +126,8 @@ impl<N: AsNode, T> Adapter<N, T> {
     /// # Errors
     /// Resolves to [`Error::TransportEnded`] as soon as the transport's stream ends, unless a [`StopOn`](crate::StopOn) was
     /// already asked to stop. The adapter cannot see that request on a plain node, so there it also fails during the drain.
+    ///
+    /// Resolves to [`Error::ShutOut`] if another live process has this node's id. Move such a node's data aside before you restart it.
     pub fn outcome(&self) -> impl Future<Output = Result<(), Error>> + Send + use<N, T> {
         self.link.outcome()
     }

@@ -1,6 +1,7 @@
 //! The status, backups and transfers, from a handle and from an `Admin`. `tests/registers` has the command, with real processes.
 
 mod sample;
+mod transfers;
 
 use std::fs;
 use std::future::pending;

@@ -7,6 +7,7 @@ mod edits;
 mod false_refusals;
 mod new_disks;
 mod passes;
+mod snapshots;
 mod stops;
 mod verdicts;
 mod ways_out;

@@ -35,8 +35,9 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     /// Begins the digest of the state after the entry at `index`. A snapshot that is due, or nearly, uses the same encoded state.
     pub(super) async fn compare(&mut self, index: u64) -> Result<(), String> {
         let is_due = self.report_batch(self.applied.index()).await?;
-        // A release with a changed `apply` must get its first verdict before it replaces the log from which a rollback would start.
-        let has_compared = self.digests.newest.0 != 0;
+        // An early snapshot must not replace the log from which a rollback would start, before a changed `apply` has had its first
+        // verdict. A comparison that the leader repeats from before the restart covers no new entry, so it does not count.
+        let has_compared = self.digests.newest.0 > self.replayed;
         let effort = if self.is_stopping() {
             // The pause would delay the last writes and the handover. The node makes its digest after those.
             tracing::debug!(

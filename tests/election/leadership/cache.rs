@@ -78,7 +78,9 @@ async fn a_write_that_fails_or_panics_or_is_cancelled_has_the_cache_loaded_under
             assert!(error.contains("load the state again"), "{error}");
             assert!(second.ending().now_or_never().is_some());
             let refused = second.write_through::<()>(async { panic!("the cache is stale") });
-            assert!(refused.await.unwrap_err().is::<RouteError>());
+            let error = refused.await.unwrap_err();
+            assert!(error.is::<RouteError>());
+            assert!(error.to_string().starts_with("this write has not begun"));
 
             drop(first);
             assert!(cache.route(5 * SECOND).await.is_err() && !second.is_lost());

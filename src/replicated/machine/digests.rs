@@ -36,8 +36,8 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     pub(super) async fn compare(&mut self, index: u64) -> Result<(), String> {
         let is_due = self.report_batch(self.applied.index()).await?;
         // An early snapshot must not replace the log from which a rollback would start, before a changed `apply` has had its first
-        // verdict. A comparison that the leader repeats from before the restart covers no new entry, so it does not count.
-        let has_compared = self.digests.newest.0 > self.replayed;
+        // verdict. In an idle cluster, a comparison covers no new command, so it does not count.
+        let has_compared = self.has_compared_new_command;
         let effort = if self.is_stopping() {
             // The pause would delay the last writes and the handover. The node makes its digest after those.
             tracing::debug!(
@@ -50,6 +50,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         };
         let is_wanted =
             is_due || has_compared && self.check.is_none() && self.snapshots.is_nearly_due();
+        self.has_compared_new_command |= effort.is_some() && self.last_command > self.replayed;
         if is_due && !matches!(effort, Some(Effort::Quick(_))) {
             self.take_snapshot().await;
         }

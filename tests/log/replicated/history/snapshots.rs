@@ -77,24 +77,43 @@ async fn a_member_that_stops_during_a_snapshot_abandons_it_and_stores_its_digest
     refuse::<Canary>(&mut group, id, store.shared()).await;
 }
 
-/// Restarts a follower with the release `T`, and writes until its snapshot is nearly due. No new entry has been compared yet.
-///
-/// `has_compared`: the leader has compared the old entries before the restart, so it repeats that request to the new release.
+/// What the leader has compared when the new release applies its first new command.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Compared {
+    Nothing,
+    /// The leader repeats its last request from before the restart.
+    OldEntries,
+    /// The first entry of a leader that was elected after the restart.
+    NoOp,
+}
+
+/// Restarts a follower with the release `T`, and writes until its snapshot is nearly due. No new command has been compared yet.
 ///
 /// In two of three runs, the snapshot is due at once, so this tries seeds until it is not.
 async fn nearly_due<T: StateMachine>(
-    has_compared: bool,
+    compared: Compared,
 ) -> (Group, u64, ReplicatedHandle<Bank>, ReplicatedHandle<T>) {
     for seed in 0..100 {
         Replica::begin_simulation(seed, UNIX_EPOCH + Duration::from_secs(1_800_000_000));
         let (mut group, id, bank) = cluster().await;
         write(&mut group, &bank, pad(FILLER)).await;
-        if has_compared {
+        if compared == Compared::OldEntries {
             group.run(ms(6_000)).await;
         }
         let (before, store) = (snapshot_index(&group, id), stop(&mut group, id).await);
         let restarted = restart::<T>(&mut group, id, store);
         group.run(ms(500)).await;
+        if compared == Compared::NoOp {
+            let leader = group.leader().unwrap();
+            let next = (1..=3).find(|it| ![id, leader].contains(it)).unwrap();
+            group
+                .nodes
+                .get_mut(&leader)
+                .unwrap()
+                .transfer(next)
+                .unwrap();
+            group.run(ms(6_000)).await;
+        }
         for command in [deposit(1), pad(525_000), pad(525_000)] {
             write(&mut group, &bank, command).await;
         }
@@ -108,19 +127,19 @@ async fn nearly_due<T: StateMachine>(
 
 #[tokio::test(start_paused = true)]
 async fn a_canary_gets_its_first_verdict_before_it_takes_a_snapshot_that_is_nearly_due() {
-    for has_compared in [false, true] {
-        let (mut group, id, _bank, canary) = nearly_due::<Canary>(has_compared).await;
+    for compared in [Compared::Nothing, Compared::OldEntries, Compared::NoOp] {
+        let (mut group, id, _bank, canary) = nearly_due::<Canary>(compared).await;
         let before = snapshot_index(&group, id);
         group.run(ms(7_000)).await;
         assert!(!canary.is_ready());
-        assert_eq!(snapshot_index(&group, id), before);
+        assert_eq!(snapshot_index(&group, id), before, "{compared:?}");
         let store = stop(&mut group, id).await;
         let back = restart::<Bank>(&mut group, id, store);
         assert_eq!(group.until(back.changes(Bank::total).next()).await, Some(3));
     }
 
     // The snapshot was indeed nearly due, because an unchanged release takes it at its second comparison.
-    let (mut group, id, bank, _unchanged) = nearly_due::<Bank>(false).await;
+    let (mut group, id, bank, _unchanged) = nearly_due::<Bank>(Compared::Nothing).await;
     let before = snapshot_index(&group, id);
     group.run(ms(7_000)).await;
     write(&mut group, &bank, deposit(1)).await;

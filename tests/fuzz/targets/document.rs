@@ -2,7 +2,7 @@
 
 // No public function reads a document without a running node, so this target includes the sources.
 #[path = "../../../src/encoding"]
-#[allow(dead_code, unfulfilled_lint_expectations)]
+#[allow(dead_code, unused_imports, unfulfilled_lint_expectations)]
 mod encoding {
     pub(crate) mod digest;
     pub(crate) mod document;

@@ -23,7 +23,7 @@ jobs:
     timeout-minutes: 90
     container:
       # The limits in benches/peers/counts.txt hold for this compiler.
-      image: rust:1.95-trixie
+      image: rust:1.100-trixie
       # The tests create namespaces, and wait until orphaned processes have been reaped.
       # Some keep their files in /dev/shm, for which Docker's default of 64 MiB is too small.
       options: --privileged --init --shm-size=2g

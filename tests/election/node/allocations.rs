@@ -181,7 +181,7 @@ async fn an_idle_node_keeps_only_a_few_small_allocations() {
     assert_at_most("bytes of heap beside the timer", 640, heap.bytes);
 }
 
-/// Like the instruction counts, this limit is for rustc 1.95 on x86-64.
+/// Like the instruction counts, this limit is for rustc 1.100 on x86-64.
 #[tokio::test(start_paused = true)]
 #[ignore = "second level: `tests/long` runs it"]
 async fn an_idle_node_keeps_little_more_than_half_a_kibibyte() {

@@ -13,8 +13,8 @@
 //! ```toml
 //! axum = { version = "0.8", default-features = false, features = ["http1", "tokio"] }
 //! metrics-exporter-prometheus = { version = "0.19", default-features = false }
-//! streamraft = { version = "0.3", features = ["kubernetes", "metrics"] }
-//! tokio = { version = "1.50", features = ["macros", "net", "rt-multi-thread", "time"] }
+//! streamraft = { version = "0.4", features = ["kubernetes", "metrics"] }
+//! tokio = { version = "1.54", features = ["macros", "net", "rt-multi-thread", "time"] }
 //! tracing-subscriber = "0.3"
 //! ```
 //!

@@ -8,7 +8,7 @@ mod container;
 mod guard;
 mod libpq;
 mod released;
-mod released_4495dd1;
+mod released_46c01af;
 mod replicated;
 mod results;
 mod run;

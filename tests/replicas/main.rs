@@ -12,8 +12,8 @@ mod mistakes;
 mod nobody_fit;
 mod peer_settings;
 mod registers;
-#[path = "../released/02ef48e.rs"]
-mod released_02ef48e;
+#[path = "../released/46c01af.rs"]
+mod released_46c01af;
 mod run_chances;
 mod secret_references;
 mod service;

@@ -1,4 +1,4 @@
-//! Scripts written against the `streamraft` command of 0.1.14 (commit 4495dd1): its subcommands, options, environment variables, signals
+//! Scripts written against the `streamraft` command of 0.3.0 (commit 46c01af): its subcommands, options, environment variables, signals
 //! and exit codes, and the fields of `status --json`. A later release may add to all of these, and may reword any text.
 //!
 //! These scripts change only by a step in the changelog's upgrade section. If they fail otherwise, a release breaks its users.

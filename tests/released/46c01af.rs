@@ -1,4 +1,4 @@
-//! The main programs of the README and the guide of commit 02ef48e. They take their settings from the test and report to it.
+//! The main programs of the README and the guide of commit 46c01af. They take their settings from the test and report to it.
 //!
 //! This file changes only by an upgrade step of the changelog. Any other failure means that the library breaks its users.
 

@@ -13,10 +13,10 @@ use tokio_rustls::rustls::pki_types::{
 };
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{Error, RootCertStore};
-use x509_cert::der::asn1::{Ia5String, OctetString};
+use x509_cert::der::asn1::{Any, Ia5String, OctetString};
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
-use x509_cert::der::{Decode, Encode};
+use x509_cert::der::{self, Decode, Encode, TagNumber, Tagged};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, SubjectAltName};
@@ -26,12 +26,30 @@ use crate::runtime::crypto::verifier::Chain;
 
 /// A certificate from which rustls can read the same public key. It serves nothing else.
 pub(super) fn only_key(original: &CertificateDer<'_>) -> CertificateDer<'static> {
-    let bare = Certificate::from_der(original).and_then(|mut certificate| {
-        certificate.tbs_certificate.version = Version::V3;
-        certificate.tbs_certificate.extensions = None;
-        certificate.to_der()
-    });
+    let bare = rewrite(original, &[]).map(|(_, certificate)| certificate);
     bare.unwrap_or_else(|_| original.to_vec()).into()
+}
+
+/// The part of a certificate that its issuer has signed. x509-cert would encode some dates differently from the original.
+fn signed_part(certificate: &[u8]) -> Option<Vec<u8>> {
+    let parts = Vec::<Any>::from_der(certificate).ok()?;
+    parts.first()?.to_der().ok()
+}
+
+/// Gives a certificate version 3 and these extensions, and returns its body and the whole. x509-cert cannot edit a certificate.
+fn rewrite(original: &[u8], extensions: &[Extension]) -> der::Result<(Vec<u8>, Vec<u8>)> {
+    let [version_tag, extensions_tag] =
+        [0, 3].map(|number| TagNumber(number).context_specific(true));
+    let mut parts = Vec::<Any>::from_der(original)?;
+    let body = parts.first_mut().ok_or(der::ErrorKind::Failed)?;
+    let mut fields: Vec<Any> = body.decode_as()?;
+    fields.retain(|it| ![version_tag, extensions_tag].contains(&it.tag()));
+    fields.insert(0, Any::new(version_tag, Version::V3.to_der()?)?);
+    if !extensions.is_empty() {
+        fields.push(Any::new(extensions_tag, extensions.to_vec().to_der()?)?);
+    }
+    *body = Any::encode_from(&fields)?;
+    Ok((body.to_der()?, parts.to_der()?))
 }
 
 /// A server's certificate in today's form.
@@ -47,27 +65,26 @@ pub(super) struct Translated {
 impl Translated {
     /// `None`: the certificate is malformed, or its key is not meant for a server.
     pub(super) fn new(original: &CertificateDer<'_>, host: &ServerName<'_>) -> Option<Self> {
-        let mut certificate = Certificate::from_der(original).ok()?;
-        let body = &mut certificate.tbs_certificate;
-        let signed = body.to_der().ok()?;
-        if let Some((_, usage)) = body.get::<KeyUsage>().ok()?
+        let certificate = Certificate::from_der(original).ok()?;
+        let body = certificate.tbs_certificate();
+        if let Some((_, usage)) = body.get_extension::<KeyUsage>().ok()?
             && !(usage.digital_signature() || usage.key_encipherment() || usage.key_agreement())
         {
             return None;
         }
         let names = names(body, host)?;
-        let mut extensions = body.extensions.take().unwrap_or_default();
+        let mut extensions = body.extensions().cloned().unwrap_or_default();
         extensions.retain(|it| ![BasicConstraints::OID, SubjectAltName::OID].contains(&it.extn_id));
         extensions.push(Extension {
             extn_id: SubjectAltName::OID,
             critical: false,
             extn_value: OctetString::new(names.to_der().ok()?).ok()?,
         });
-        (body.version, body.extensions) = (Version::V3, Some(extensions));
+        let (body, certificate) = rewrite(original, &extensions).ok()?;
         Some(Self {
-            body: body.to_der().ok()?,
-            certificate: certificate.to_der().ok()?.into(),
-            signed,
+            certificate: certificate.into(),
+            body,
+            signed: signed_part(original)?,
         })
     }
 
@@ -80,11 +97,13 @@ impl Translated {
         let (now, algorithms) = (chain.now, chain.algorithms.all);
         let (mut roots, mut intermediates) = (RootCertStore::empty(), chain.intermediates.to_vec());
         for certificate in named {
-            match Certificate::from_der(certificate).map(|it| it.tbs_certificate) {
-                Ok(body) if body.subject != body.issuer && is_ca(&body) => {
+            match Certificate::from_der(certificate).map(|it| it.tbs_certificate().clone()) {
+                Ok(body) if body.subject() != body.issuer() && is_ca(&body) => {
                     intermediates.push(certificate.clone());
                 }
-                Ok(body) if self.may_end_at(&body, now) => drop(roots.add(certificate.clone())),
+                Ok(body) if self.may_end_at(certificate, &body, now) => {
+                    drop(roots.add(certificate.clone()));
+                }
                 _ => {}
             }
         }
@@ -106,24 +125,24 @@ impl Translated {
     }
 
     /// rustls trusts any root that it gets. `psql` needs one that is self-signed and valid, and a CA or the server's own certificate.
-    fn may_end_at(&self, root: &TbsCertificate, now: UnixTime) -> bool {
-        let [from, to] = [root.validity.not_before, root.validity.not_after]
+    fn may_end_at(&self, encoded: &[u8], root: &TbsCertificate, now: UnixTime) -> bool {
+        let [from, to] = [root.validity().not_before, root.validity().not_after]
             .map(|it| it.to_unix_duration().as_secs());
-        root.subject == root.issuer
+        root.subject() == root.issuer()
             && (from..=to).contains(&now.as_secs())
             && (is_ca(root)
-                || root.version == Version::V1
-                || root.to_der().is_ok_and(|it| it == self.signed))
+                || root.version() == Version::V1
+                || signed_part(encoded).is_some_and(|it| it == self.signed))
     }
 }
 
 fn is_ca(body: &TbsCertificate) -> bool {
-    matches!(body.get::<BasicConstraints>(), Ok(Some((_, constraints))) if constraints.ca)
+    matches!(body.get_extension::<BasicConstraints>(), Ok(Some((_, constraints))) if constraints.ca)
 }
 
 /// The alternative names. As in `psql`, the first common name counts only if there is no alternative name of the host's kind.
 fn names(body: &TbsCertificate, host: &ServerName<'_>) -> Option<Vec<GeneralName>> {
-    let names = body.get::<SubjectAltName>().ok()?;
+    let names = body.get_extension::<SubjectAltName>().ok()?;
     let mut names = names.map(|(_, names)| names.0).unwrap_or_default();
     let is_number = matches!(host, ServerName::IpAddress(_));
     let has_kind = names.iter().any(|name| match name {
@@ -131,7 +150,7 @@ fn names(body: &TbsCertificate, host: &ServerName<'_>) -> Option<Vec<GeneralName
         GeneralName::DnsName(_) => !is_number,
         _ => false,
     });
-    let mut attributes = body.subject.0.iter().flat_map(|part| part.0.iter());
+    let mut attributes = body.subject().iter();
     if !has_kind
         && let Some(common) = attributes.find(|it| it.oid == COMMON_NAME)
         && let Ok(common) = Ia5String::new(common.value.value())
@@ -170,5 +189,31 @@ impl SignatureVerificationAlgorithm for OnOriginal<'_> {
 
     fn signature_alg_id(&self) -> AlgorithmIdentifier {
         self.0.signature_alg_id()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio_rustls::rustls::pki_types::pem::PemObject;
+
+    use super::*;
+    use crate::runtime::crypto::provider;
+
+    #[test]
+    fn a_signature_holds_if_dates_before_2050_have_four_digit_years() {
+        // A self-signed CA for `localhost`, valid in 2027. RFC 5280 forbids its form of dates, but OpenSSL accepts it.
+        let pem = include_bytes!("certificate/long_dates.pem");
+        let named = [CertificateDer::from_pem_slice(pem).unwrap()];
+        let chain = Chain {
+            certificate: &named[0],
+            intermediates: &[],
+            now: UnixTime::since_unix_epoch(Duration::from_secs(1_810_000_000)),
+            algorithms: provider().signature_verification_algorithms,
+        };
+        let host = ServerName::try_from("localhost").unwrap();
+        let translated = Translated::new(chain.certificate, &host).unwrap();
+        assert_eq!(translated.verify(&named, &chain).err(), None);
     }
 }

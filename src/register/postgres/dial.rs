@@ -8,10 +8,10 @@ use tokio_postgres::Config;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode};
 
 use super::connection::Connection;
-use super::encryption::Encryption;
+use super::encryption::{Encryption, Identity};
 use super::failure::Failure;
 use super::hosts::Host;
-use super::settings::{Origin, Settings};
+use super::settings::Settings;
 use crate::register::race::{look_up, prefer, race};
 use crate::runtime::clock::seed;
 
@@ -19,8 +19,8 @@ use crate::runtime::clock::seed;
 /// shows why the other servers have refused.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A longer `connect_timeout`, such as the one that stands for "no limit", gets no timer.
-const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(86_400);
+const UNCERTIFIED: &str = "sslcertmode is `require`, but the server has accepted the login without a client certificate: connect with \
+    TLS, add sslcert and sslkey to the address, and set the server's ssl_ca_file, or add sslcertmode=allow";
 
 /// A server to which a connection was made.
 #[derive(Clone)]
@@ -104,11 +104,17 @@ impl Dial<'_> {
         if let Some(ip) = ip {
             config.hostaddr(ip);
         }
-        // As in libpq, a variable demands no TLS on a Unix socket.
-        if host.is_unix() && self.settings.protection_origin == Origin::Environment {
+        // As in libpq, `sslmode` does not apply to a Unix socket.
+        if host.is_unix() {
             config.ssl_mode(SslMode::Disable);
         }
-        let connection = Connection::open(config, self.tls.clone()).await?;
+        let mut tls = self.tls.clone();
+        let identity = Identity::watch(&mut tls.client);
+        let connection = Connection::open(config, tls).await?;
+        if self.settings.needs_certificate && !identity.was_presented() {
+            connection.close();
+            return Err(Failure::Local(UNCERTIFIED.to_owned()));
+        }
         let host = host.clone();
         Ok((connection, Server { host, ip }))
     }
@@ -120,9 +126,7 @@ impl Dial<'_> {
         step: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         let default = has_choice.then_some(CONNECT_TIMEOUT);
-        // The operation's own limit ends a longer wait, and before tokio 1.54, a timer of years can keep other timers from firing.
-        let limit = self.settings.connect_timeout.or(default);
-        match limit.filter(|it| *it <= MAX_CONNECT_TIMEOUT) {
+        match self.settings.connect_timeout.or(default) {
             Some(limit) => (timeout(limit, step).await).unwrap_or(Err(Failure::Silent(limit))),
             None => step.await,
         }

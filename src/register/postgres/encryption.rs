@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
@@ -11,8 +12,10 @@ use ring::digest::{Algorithm, SHA256, SHA384, SHA512, digest};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
+use tokio_rustls::rustls::client::ResolvesClientCert;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConfig, ProtocolVersion};
+use tokio_rustls::rustls::sign::CertifiedKey;
+use tokio_rustls::rustls::{ClientConfig, ProtocolVersion, SignatureScheme};
 use tokio_rustls::{TlsConnector, client};
 use x509_cert::Certificate;
 use x509_cert::der::asn1::ContextSpecific;
@@ -28,6 +31,40 @@ pub(super) struct Encryption {
     pub(super) needs_binding: bool,
     /// `ssl_min_protocol_version=TLSv1.3`
     pub(super) needs_tls13: bool,
+}
+
+/// The client's certificate, if it has one, and whether the server has asked for it.
+#[derive(Debug)]
+pub(super) struct Identity {
+    resolver: Arc<dyn ResolvesClientCert>,
+    was_presented: AtomicBool,
+}
+
+impl Identity {
+    pub(super) fn watch(client: &mut ClientConfig) -> Arc<Self> {
+        let this = Arc::new(Self {
+            resolver: Arc::clone(&client.client_auth_cert_resolver),
+            was_presented: false.into(),
+        });
+        client.client_auth_cert_resolver = this.clone();
+        this
+    }
+
+    pub(super) fn was_presented(&self) -> bool {
+        self.was_presented.load(Relaxed)
+    }
+}
+
+impl ResolvesClientCert for Identity {
+    fn resolve(&self, roots: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let key = self.resolver.resolve(roots, schemes)?;
+        self.was_presented.store(true, Relaxed);
+        Some(key)
+    }
+
+    fn has_certs(&self) -> bool {
+        self.resolver.has_certs()
+    }
 }
 
 impl MakeTlsConnect<Socket> for Encryption {
@@ -80,14 +117,15 @@ impl TlsConnect<Socket> for Handshake {
 fn hash_of(certificate: &[u8]) -> Option<&'static Algorithm> {
     const ECDSA_WITH_SHA_1: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.4.1");
 
-    let signature = Certificate::from_der(certificate).ok()?.signature_algorithm;
+    let certificate = Certificate::from_der(certificate).ok()?;
+    let signature = certificate.signature_algorithm();
     let mut name = signature.oid;
     if name == oid::ID_RSASSA_PSS {
         // The first parameter is the hash function. It is left out for SHA-1.
         let mut parameters = SliceReader::new(signature.parameters.as_ref()?.value()).ok()?;
         let hash = ContextSpecific::<AlgorithmIdentifierOwned>::decode_explicit(
             &mut parameters,
-            TagNumber::N0,
+            TagNumber(0),
         );
         name = hash.ok()?.map_or(oid::ID_SHA_1, |it| it.value.oid);
     }

@@ -32,7 +32,11 @@ fn from_keywords(address: &str) -> Option<String> {
         options.retain(|(earlier, _)| *earlier != name);
         options.push((name, value));
     }
-    let options = options.iter().filter(|(_, value)| !value.is_empty());
+    // An empty value means the default, unless it waives what a variable demands.
+    let is_waiver = |name: &str| matches!(name, "sslcrl" | "sslcrldir" | "require_auth");
+    let options = options
+        .iter()
+        .filter(|(name, value)| !value.is_empty() || is_waiver(name));
     let options = options
         .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
     Some(format!("?{}", Vec::from_iter(options).join("&")))

@@ -22,9 +22,11 @@ pub(super) struct Protection {
     pub(super) channel_binding: Option<String>,
     /// `ssl_min_protocol_version`
     pub(super) needs_tls13: Option<bool>,
+    /// `sslcertmode`
+    pub(super) needs_certificate: Option<bool>,
     /// The address has a `gssencmode`, which never demands GSSAPI.
     pub(super) waives_gssapi: bool,
-    /// The address has an empty `sslcrl`, or an empty `require_auth`.
+    /// The address has an empty `sslcrl`, or a `require_auth` that [demands nothing](allows_all_methods).
     pub(super) waives_revocation: bool,
     pub(super) waives_auth_method: bool,
 }
@@ -38,7 +40,6 @@ pub(super) struct Unusable {
 impl Protection {
     /// Fills in the options that the address lacks. Returns the source of each, for errors.
     pub(super) fn complete(&mut self, hosts: &[Host]) -> Result<Vec<String>, Unusable> {
-        // libpq uses no TLS on a Unix socket, whatever the variables say.
         let has_tcp = !hosts.iter().all(Host::is_unix);
         let mut sources = Vec::new();
         if self.mode.is_none()
@@ -47,14 +48,21 @@ impl Protection {
             sources.push(format!("{name}={}", get(name).unwrap_or_default()));
             self.mode = Some(mode);
         }
+        // libpq uses no TLS on a Unix socket, whatever the address and the variables say.
+        if !has_tcp {
+            (self.mode, self.roots) = (Some(Mode::Disable), None);
+        }
         if self.roots.is_none()
-            && has_tcp
             && let Some((source, roots)) = demanded_roots(self.mode.unwrap_or(Mode::Prefer))?
         {
             sources.push(source);
             self.roots = Some(roots);
         }
-        if self.channel_binding.is_none() && is_required("PGCHANNELBINDING")? {
+        if self.needs_certificate.is_none() && is_required("PGSSLCERTMODE", "allow")? {
+            sources.push("PGSSLCERTMODE=require".to_owned());
+            self.needs_certificate = Some(true);
+        }
+        if self.channel_binding.is_none() && is_required("PGCHANNELBINDING", "prefer")? {
             sources.push("PGCHANNELBINDING=require".to_owned());
             self.channel_binding = Some("require".to_owned());
         }
@@ -80,16 +88,17 @@ impl Protection {
         let has_socket = hosts.iter().any(Host::is_unix);
         let is_set = |name| (name, get(name).is_some());
         let crl = ("~/.postgresql/root.crl", in_home("root.crl").is_some());
-        let gssapi = !self.waives_gssapi && is_required("PGGSSENCMODE")?;
+        let gssapi = !self.waives_gssapi && is_required("PGGSSENCMODE", "prefer")?;
+        let has_method = get("PGREQUIREAUTH").is_some_and(|it| !allows_all_methods(&it));
         let demands = [
             (is_set("PGSSLCRL"), checks_issuer, "sslcrl="),
             (is_set("PGSSLCRLDIR"), checks_issuer, "sslcrl="),
             (crl, checks_issuer, "sslcrl="),
             (is_set("PGGSSENCMODE"), gssapi, "gssencmode=disable"),
             (
-                is_set("PGREQUIREAUTH"),
+                ("PGREQUIREAUTH", has_method),
                 !self.waives_auth_method,
-                "require_auth=",
+                "require_auth=!gss",
             ),
             (is_set("PGREQUIREPEER"), has_socket, ""),
         ];
@@ -115,6 +124,12 @@ pub(super) fn needs_tls13(version: &str) -> Option<bool> {
         "tlsv1.3" => Some(true),
         _ => None,
     }
+}
+
+/// Whether this `require_auth` forbids only methods that this client never uses. To libpq, an empty one forbids all methods.
+pub(super) fn allows_all_methods(list: &str) -> bool {
+    let is_met = |it| matches!(&*plain(it), "" | "!gss" | "!sspi" | "!oauth");
+    list.split(',').all(is_met)
 }
 
 /// The value without what shells and env files leave around it. An empty variable counts as unset.
@@ -146,13 +161,13 @@ fn shown(value: &str) -> String {
     }
 }
 
-fn is_required(name: &'static str) -> Result<bool, Unusable> {
+/// Reads a variable whose values are `disable`, `require`, and `optional` in between.
+fn is_required(name: &'static str, optional: &str) -> Result<bool, Unusable> {
     let parse = |value: &str| match &*plain(value) {
         "require" => Some(true),
-        "prefer" | "disable" => Some(false),
-        _ => None,
+        other => ["disable", optional].contains(&other).then_some(false),
     };
-    Ok(read(name, "disable, prefer or require", parse)? == Some(true))
+    Ok(read(name, &format!("disable, {optional} or require"), parse)? == Some(true))
 }
 
 /// The variable that demands TLS, and its mode.

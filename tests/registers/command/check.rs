@@ -306,6 +306,8 @@ fn a_variable_of_libpq_counts_if_it_demands_tls() {
     let (plain, socket) = (format!("{url}?sslmode=disable"), address(&server, "test"));
     let verified = format!("{url}?sslmode=verify-full");
     let waived = format!("{verified}&require_auth=&sslcrl=");
+    let waived_by_keyword = format!("{socket} require_auth=''");
+    let socket_with_tls = format!("{socket} sslmode=require");
     let unbound = format!("{url}?channel_binding=prefer");
     let both = socket.replace(" port=", ",127.0.0.1 port=");
     for (address, variable, code, text) in [
@@ -341,7 +343,7 @@ fn a_variable_of_libpq_counts_if_it_demands_tls() {
         (&url, "PGSSLMODE=Off PGGSSENCMODE=disable", 0, ""),
         (&url, "PGSSLROOTCERT=system", 1, "adds PGSSLROOTCERT=system"),
         (&url, "PGREQUIREAUTH=md5", 2, "PGREQUIREAUTH: "),
-        (&verified, "PGREQUIREAUTH=md5", 2, "`require_auth=`"),
+        (&verified, "PGREQUIREAUTH=md5", 2, "`require_auth=!gss`"),
         (
             &waived,
             "PGREQUIREAUTH=md5 PGSSLCRL=list",
@@ -353,6 +355,24 @@ fn a_variable_of_libpq_counts_if_it_demands_tls() {
         (&plain, "PGSSLMODE=require", 0, ""),
         (&socket, "PGSSLMODE=require", 0, ""),
         (&both, "PGSSLMODE=require", 0, ""),
+        (&socket_with_tls, "", 0, ""),
+        (&waived_by_keyword, "PGREQUIREAUTH=md5", 0, ""),
+        (&url, "PGREQUIREAUTH='!gss,!sspi'", 0, ""),
+        (&url, "PGREQUIREAUTH='!gss,!md5'", 2, "PGREQUIREAUTH: "),
+        (&url, "PGSSLCERTMODE=allow", 0, ""),
+        (&url, "PGSSLCERTMODE=required", 2, "PGSSLCERTMODE: "),
+        (
+            &url,
+            "PGSSLCERTMODE=require",
+            1,
+            "adds PGSSLCERTMODE=require",
+        ),
+        (
+            &socket,
+            "PGSSLCERTMODE=require",
+            1,
+            "without a client certificate",
+        ),
     ] {
         Shell::new(address).expect(&format!("{variable} {CHECK}"), code, text);
     }

@@ -133,6 +133,30 @@ async fn direct_tls_works_and_the_cas_of_the_system_rule_out_plain_text() {
     compare(&server, &format!("{direct}&sslmode=require"), None).await;
     let error = open(&direct, "orders").unwrap_err().to_string();
     assert!(error.contains("sslmode=require"), "{error}");
+
+    // The system's `psql` may be too old for these options.
+    let folder = server.folder.display();
+    compare(&server, &format!("{address}?require_auth=!gss"), None).await;
+    let socket = format!(
+        "host={folder} port={} user=test dbname=postgres",
+        reserved.address().port()
+    );
+    for mode in ["require", "verify-full sslrootcert=/missing"] {
+        compare(&server, &format!("{socket} sslmode={mode}"), None).await;
+    }
+    let uncertified = Some("without a client certificate");
+    let anonymous = format!("{address}?sslcertmode=require");
+    let certified = format!("{anonymous}&sslcert={folder}/client.crt&sslkey={folder}/client.key");
+    compare(&server, &certified, uncertified).await;
+    set(&admin, &[("ssl_ca_file", "../root.crt")]).await;
+    compare(&server, &certified, None).await;
+    compare(&server, &anonymous, uncertified).await;
+    compare(
+        &server,
+        &format!("{certified}&sslmode=disable"),
+        uncertified,
+    )
+    .await;
 }
 
 #[tokio::test]

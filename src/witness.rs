@@ -18,7 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::config::Config;
-use crate::diagnostics::fault_log::FaultLog;
+use crate::diagnostics::rate_limit::FaultLog;
 use crate::register::Register;
 use crate::register::probe::{self, BoxError, Probe};
 use crate::runtime::clock::{Alarm, now, seed};

@@ -5,8 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::diagnostics::fault_log::FaultLog;
-use crate::diagnostics::notices::CALM_PERIOD;
+use crate::diagnostics::rate_limit::{CALM_PERIOD, FaultLog};
 use crate::types::id::Id;
 
 /// A longer silence is an outage. A lease that bridges it would slow down every failover too much.

@@ -1,4 +1,4 @@
-//! The state that keeps an election's warnings from flooding the log. No protocol rule reads it.
+//! What an election remembers for its warnings, including their rate limits. No protocol rule reads it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,8 +9,9 @@ use super::Election;
 use super::lapses::Lapses;
 use super::timestamp::{Timestamp, nanos};
 use crate::diagnostics::drop_log::{DropLog, Dropped};
-use crate::diagnostics::fault_log::FaultLog;
-use crate::diagnostics::notices::LineBudget;
+#[cfg(feature = "raft")]
+use crate::diagnostics::rate_limit::LineBudget;
+use crate::diagnostics::rate_limit::{CountingBucket, FaultLog};
 use crate::types::id::Id;
 
 /// `None` until there is trouble. All values are equal, so that the log does not tell two elections apart.
@@ -38,9 +39,7 @@ struct Trouble {
     /// A group's warnings, mostly about failed commands, which that log takes too.
     failed_commands: Vec<String>,
     /// On a bad network, a leadership can end every few seconds.
-    budget: LineBudget,
-    /// How many warnings the budget has refused since the last one.
-    omitted: u64,
+    budget: CountingBucket,
     /// For the faults that a peer can repeat at any time.
     #[cfg(feature = "raft")]
     peer_faults: LineBudget,
@@ -202,12 +201,7 @@ impl<I: Id> Election<I> {
     /// Asks for a warning about an unstable leadership. If it is allowed, returns how many were omitted before it.
     pub(super) fn allow_warning(&mut self, now: Timestamp) -> Option<u64> {
         let trouble = self.warnings.0.get_or_insert_default();
-        let now = now.instant(self.settings.origin);
-        if trouble.budget.take(now).is_err() {
-            trouble.omitted += 1;
-            return None;
-        }
-        Some(std::mem::take(&mut trouble.omitted))
+        trouble.budget.take(now.instant(self.settings.origin), true)
     }
 }
 

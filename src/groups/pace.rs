@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Elections;
 use super::link::End;
-use crate::diagnostics::notices::CALM_PERIOD;
+use crate::diagnostics::rate_limit::CALM_PERIOD;
 use crate::election::CALM_LEASES;
 use crate::types::id::Id;
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::readings::{Reading, Readings, TOLERANCE};
-use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::rate_limit::LineBudget;
 use crate::types::id::Id;
 
 /// A replica reports its date whenever that has moved by this many milliseconds: once a second, and at once after a step.
 const REPORT_INTERVAL: u64 = TOLERANCE / 2;
 
-/// How long a new leader waits for the first reports. A standby without schedules, or of an older release, never sends one.
+/// How long a new leader waits for the first reports. A standby without schedules never sends one.
 const MAX_WAIT: Duration = Duration::from_millis(REPORT_INTERVAL * 3 / 2);
 
 /// A report that a stall or a partition has delayed looks like a clock that is behind. So only reports that keep disagreeing for this

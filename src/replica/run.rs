@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::signals::{Listener, another_signal, are_caught};
 use super::{Replica, ReplicaError};
-use crate::diagnostics::fault_log::FaultLog;
+use crate::diagnostics::rate_limit::FaultLog;
 use crate::runtime::clock::now;
 
 impl Replica {

@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::diagnostics::fault_log::FaultLog;
+use crate::diagnostics::rate_limit::FaultLog;
 use crate::runtime::clock::now;
 
 /// The last value that could be loaded.

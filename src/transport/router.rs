@@ -31,7 +31,7 @@ use super::driver::closing::{CloseTimeout, LAST_MESSAGES};
 use super::lossy::Lossy;
 use super::overflow::OverflowLog;
 use super::turns::poll_in_turn;
-use crate::diagnostics::notices::PeerBudget;
+use crate::diagnostics::rate_limit::PeerBudget;
 use crate::runtime::clock::now;
 use crate::types::id::Id;
 use crate::types::message::{Message, MsgRouter, Payload};

@@ -3,7 +3,7 @@
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use crate::diagnostics::fault_log::FaultLog;
+use crate::diagnostics::rate_limit::FaultLog;
 use crate::store::last_write::LastWrite;
 
 /// The state of a node's flushes. The node calls the store and the log, and reports the results here.

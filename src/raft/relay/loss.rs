@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::{Attempt, FIRST_RETRY};
-use crate::diagnostics::notices::CALM_PERIOD;
+use crate::diagnostics::rate_limit::CALM_PERIOD;
 use crate::raft::flow::Transfers;
 
 /// A probe repeats the newest late writes that fit into this many bytes, and at least one.

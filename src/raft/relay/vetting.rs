@@ -15,7 +15,7 @@ use super::entries::Key;
 use super::releases::{Release, Releases};
 use super::writes::batches;
 use super::{MAX_NOTES, Outbox};
-use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::rate_limit::LineBudget;
 use crate::raft::message::{LogHeader, RaftMessage};
 use crate::raft::note::Topic;
 use crate::raft::replication::Replication;

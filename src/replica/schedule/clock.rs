@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::watch;
+use tokio::time::timeout_at;
 
 use super::{MAX_TIME, log};
-use crate::diagnostics::fault_log::FaultLog;
+use crate::diagnostics::rate_limit::FaultLog;
 use crate::register_election::readings::{Reading, Readings, TOLERANCE, Verdict};
 use crate::register_election::{Election, ReplicaId};
-use crate::runtime::clock::{now, timeout_at};
+use crate::runtime::clock::now;
 
 type Source = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 
@@ -82,7 +83,7 @@ impl Clock {
         let mut waited = Duration::ZERO;
         while let Verdict::Undecided(_) = self.judge() {
             let until = self.link.0.borrow().readings.decided_by();
-            timeout_at(until.unwrap_or(began), changes.changed()).await;
+            let _ = timeout_at(until.unwrap_or(began).into(), changes.changed()).await;
             waited = now().saturating_duration_since(began);
         }
         waited

@@ -12,7 +12,7 @@ use rand::RngExt;
 use super::backoff::Backoff;
 use super::pending::{PendingHandshake, Progress};
 use super::sockets::Incoming;
-use crate::diagnostics::fault_log::FaultLog;
+use crate::diagnostics::rate_limit::FaultLog;
 use crate::runtime::clock::now;
 
 /// The number of connections that one [`Turn`] accepts before it lets other tasks run.

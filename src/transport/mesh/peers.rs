@@ -18,7 +18,7 @@ use super::peer::MeshPeer;
 use super::ready::{ReadyQueue, Ticket};
 use super::tie_break::Dialler;
 use crate::codec::Wire;
-use crate::diagnostics::fault_log::FaultLog;
+use crate::diagnostics::rate_limit::FaultLog;
 use crate::transport::queue::Overflow;
 use crate::types::id::Id;
 use crate::types::message::Payload;

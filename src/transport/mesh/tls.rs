@@ -31,7 +31,7 @@ use super::error::MeshBuildError;
 use super::handshake::HandshakeError;
 use super::pending::Progress;
 use super::sockets::Io;
-use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::rate_limit::LineBudget;
 use crate::runtime::clock::now;
 use expiry::Expiry;
 use names::CertificateNames;

@@ -2,8 +2,7 @@
 
 use std::time::Instant;
 
-use crate::diagnostics::fault_log::FaultLog;
-use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::rate_limit::{FaultLog, LineBudget};
 use crate::register::RegisterError;
 use crate::register::probe::BoxError;
 use crate::runtime::clock::now;

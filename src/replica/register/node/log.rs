@@ -9,7 +9,7 @@ use super::lapses::Lapses;
 use super::{Client, Election, RegisterNode, ReplicaId};
 use crate::diagnostics::drop_log::{DropLog, Dropped};
 use crate::diagnostics::no_leader::NoLeader;
-use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::rate_limit::LineBudget;
 use crate::diagnostics::status_log::StatusLog;
 use crate::register_election::record::Rank;
 use crate::register_election::{Message, Outcome};

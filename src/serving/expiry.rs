@@ -6,11 +6,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::leadership::reports::{Cause, Shared};
 use crate::leadership::{Leadership, Token};
-use crate::runtime::clock::{now, timeout};
+use crate::runtime::clock::now;
 
 /// How long before the end of a leader's lease its state is saved.
 #[derive(Clone, Copy, Debug)]
@@ -156,7 +156,7 @@ impl<'a> Expiry<'a> {
             match self.forecast() {
                 Ok(left) => return left,
                 Err(wait) => {
-                    timeout(wait, outages.changed()).await;
+                    let _ = timeout(wait, outages.changed()).await;
                 }
             }
         }

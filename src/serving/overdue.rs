@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::activation::Keeper;
 use crate::leadership::Token;
 use crate::leadership::work::job_log::log;
-use crate::runtime::clock::{now, timeout};
+use crate::runtime::clock::now;
 
 /// When the hold begins, unless a save succeeds first.
 #[derive(Clone, Default)]
@@ -28,7 +29,7 @@ impl Overdue {
         while !self.has_begun() {
             let at = *changes.borrow_and_update();
             let left = at.map_or(Duration::MAX, |at| at.saturating_duration_since(now()));
-            timeout(left, changes.changed()).await;
+            let _ = timeout(left, changes.changed()).await;
         }
     }
 

@@ -17,8 +17,6 @@ use crate::settings::{Settings, job_variables};
 use crate::signals::Signals;
 use crate::{FAILED, Failure, leader};
 
-const MAX_TIMER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-
 /// The exit code after `--max-wait`.
 const WAITED_TOO_LONG: u8 = 123;
 
@@ -161,12 +159,7 @@ impl Runner {
         };
         let (state, limit) = (self.journal.subscribe(), self.plan.max_wait);
         let give_up = async {
-            // Before tokio 1.54, a timer that is years away can keep other timers from firing.
-            let mut left = limit.unwrap_or(Duration::MAX);
-            while !left.is_zero() {
-                sleep(left.min(MAX_TIMER)).await;
-                left = left.saturating_sub(MAX_TIMER);
-            }
+            sleep(limit.unwrap_or(Duration::MAX)).await;
             if has_started.get() {
                 pending::<()>().await;
             }

@@ -9,8 +9,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
+use tokio::time::timeout;
 
-use crate::runtime::clock::{now, timeout};
+use crate::runtime::clock::now;
 
 /// All views of a replica share one value, also those of its shares.
 #[derive(Debug, Default)]
@@ -93,7 +94,7 @@ impl Jobs {
             if self.expires_within(time) {
                 return;
             }
-            timeout(left, deadlines.changed()).await;
+            let _ = timeout(left, deadlines.changed()).await;
         }
     }
 

@@ -4,16 +4,14 @@ use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use futures::StreamExt;
 use streamraft::raft::{
-    Applied, AppliedStream, Client, ClientError, CompactError, Entry, Session, SessionError,
-    SessionRequest, SnapshotPart,
+    Applied, AppliedStream, Client, ClientError, Entry, Session, SessionError, SessionRequest,
+    SnapshotPart,
 };
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::sleep;
 
 use super::Failure;
 use super::machine::{EncodeError, Machine, Ticket, once, plain};
@@ -22,9 +20,6 @@ use super::values::{Change, Outcome};
 
 /// Other changes may overtake a value of at least this many bytes.
 const LARGE: usize = 4 << 10;
-
-/// The pause before the snapshot with new rules is offered to the node again.
-const RETRY: Duration = Duration::from_secs(1);
 
 /// The replicated keys and values, as this node sees them. Cheap to clone.
 #[derive(Clone)]
@@ -52,7 +47,6 @@ impl Replica {
             waiting: Arc::clone(&waiting),
             incoming: Incoming::default(),
             comparing: None,
-            has_new_rules: false,
             snapshots,
             newest_snapshot,
             bytes: 0,
@@ -226,8 +220,6 @@ struct Applying {
     /// The parts of a snapshot that have arrived so far.
     incoming: Incoming,
     comparing: Option<JoinHandle<()>>,
-    /// A snapshot is due, because it tells releases without rules that they are too old.
-    has_new_rules: bool,
     snapshots: Snapshots,
     newest_snapshot: u64,
     /// How many bytes were applied since the newest snapshot.
@@ -260,11 +252,7 @@ impl Applying {
 
     fn apply(&mut self, entry: &Entry) -> Result<(), Failure> {
         let mut told = Ok(None);
-        let apply = |machine: &mut Machine| {
-            let rules = machine.sessions.rules();
-            told = machine.apply(entry);
-            self.has_new_rules |= machine.sessions.rules() != rules;
-        };
+        let apply = |machine: &mut Machine| told = machine.apply(entry);
         if catch_unwind(AssertUnwindSafe(|| self.machine.send_modify(apply))).is_err() {
             let fix = "start all nodes with a release that answers it without a panic";
             return Err(format!("entry {} of the log has panicked: {fix}", entry.index).into());
@@ -318,12 +306,11 @@ impl Applying {
             .compacting
             .as_ref()
             .is_some_and(|task| !task.is_finished());
-        let is_due = self.has_new_rules || self.snapshots.is_due(growth);
+        let is_due = self.snapshots.is_due(growth);
         if is_busy || !(is_due || self.client.wants_snapshot()) {
             return;
         }
         self.state_before = growth.state;
-        let has_new_rules = std::mem::take(&mut self.has_new_rules);
         let machine = self.machine.borrow().clone();
         (self.newest_snapshot, self.bytes) = (index, 0);
         let client = self.client.clone();
@@ -336,14 +323,7 @@ impl Applying {
                 Err(_) => return,
             };
             let len = snapshot.len();
-            let stored = loop {
-                match client.compact(index, snapshot.clone()).await {
-                    // The member that was updated last has been away, so it may be receiving the older snapshot.
-                    Err(CompactError::Busy) if has_new_rules => sleep(RETRY).await,
-                    stored => break stored,
-                }
-            };
-            match stored {
+            match client.compact(index, snapshot).await {
                 Ok(()) => tracing::debug!("kept a snapshot at {index}: {len} bytes"),
                 Err(error) => tracing::debug!("no snapshot at {index}: {error}"),
             }
@@ -369,9 +349,11 @@ impl Incoming {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use streamraft::raft::{LogLimits, MemoryLog, Raft, Snapshot};
     use streamraft::{Config, LogPosition};
-    use tokio::time::timeout;
+    use tokio::time::sleep;
 
     use super::super::values::Condition;
     use super::*;
@@ -420,25 +402,6 @@ mod tests {
         let unknown = |error| matches!(error, ChangeError::Client(ClientError::Unknown { .. }));
         assert!(changed.is_err_and(unknown));
         assert_eq!(replica.read(|_| ()).await, Err(ClientError::NotApplied));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_snapshot_with_new_rules_is_stored_although_the_node_was_busy() {
-        let config = Config::with_id(1_u64, [1]).unwrap();
-        let mut raft = Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap();
-        let (client, applied) = (raft.client(), raft.applied_with_rules(0, 1));
-        client.allow_rules(1);
-        tokio::spawn(Replica::new(client.clone(), applied, NEVER, 0).1);
-        while raft.log().commit() < 2 {
-            raft.next().await;
-        }
-        // This snapshot reaches the node first, and has two parts.
-        let mut older = Box::pin(client.compact(1, vec![0; 100_000]));
-        assert!(futures::poll!(&mut older).is_pending());
-        sleep(Duration::from_millis(1)).await;
-        let _ = timeout(Duration::from_secs(60), (&mut raft).count()).await;
-        assert_eq!(older.await, Ok(()));
-        assert_eq!(raft.log().snapshot().unwrap().position.index, 2);
     }
 
     #[test]

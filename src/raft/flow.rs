@@ -17,8 +17,8 @@
 //! The [notes](super::note) that carry commands to another release, and their findings, are bulk data too. They also travel between
 //! followers.
 //!
-//! Nodes before 0.3 know neither parts nor receipts, and ignore marks. A peer that takes part in heartbeats but answers no mark therefore
-//! gets each message whole and at once.
+//! A bare [`Replication`] knows neither parts nor receipts, and ignores marks. A peer that takes part in heartbeats but answers no mark
+//! therefore gets each message whole and at once.
 //!
 //! Absent here: any rule of Raft. To the log, this is a transport that may delay, lose, duplicate and reorder messages.
 
@@ -347,8 +347,8 @@ fn bulk_size<I>(message: &RaftMessage<I>) -> Option<u64> {
     Some((message.size() + lengths) as u64)
 }
 
-/// A request for a receipt. It is written as a response about a snapshot that cannot exist, which a node before 0.3 discards in
-/// silence. A new kind of message would make that node log a warning, and would be an error for a codec that is built on serde.
+/// A request for a receipt. It is written as a response about a snapshot that cannot exist, which a bare [`Replication`]
+/// discards in silence.
 fn mark<I>(header: LogHeader, number: u64) -> RaftMessage<I> {
     let snapshot = Snapshot::new(LogPosition::default(), number, 0);
     RaftMessage::InstallSnapshotResponse(InstallSnapshotResponse::new(header, snapshot, 0))

@@ -26,7 +26,7 @@ pub(crate) struct Digest {
     pub(crate) index: u64,
     /// Equal for equal states of one release.
     pub(crate) complete: u64,
-    /// Of a thorough digest: the hash without the fields that hold their defaults, for release 0.2, which knows no `fields`.
+    /// Of a thorough digest: the hash without the fields that hold their defaults. It decides if one of two digests has no `fields`.
     pub(crate) fingerprint: Option<u64>,
     pub(crate) fields: Fields,
     /// Identifies the program that has made the digest, or 0.
@@ -132,14 +132,9 @@ impl History {
     /// Takes in a verdict on this node's digest. `awaits_rules`: this release has newer rules than the active ones.
     pub(super) fn judge(&mut self, digest: &Arc<Digest>, verdict: Verdict, awaits_rules: bool) {
         let (has_majority, binds) = (verdict.finding == Finding::Majority, verdict.binds);
-        if has_majority && verdict.shared_with(digest).is_some() {
+        if has_majority && verdict.names(digest) {
             self.standing = Standing::Trusted;
-            // The failed digests of release 0.2 would confirm a state that has lost everything.
-            if digest.complete != 0 {
-                self.advance(digest);
-            }
-        } else if verdict.names_zero() {
-            // The other members have abstained.
+            self.advance(digest);
         } else if has_majority && binds && !awaits_rules {
             // This node serves again only when a majority agrees, so its replay needs no check. That lets it take the majority's release.
             (self.standing, self.checkpoint) = (Standing::Outvoted, None);

@@ -1,7 +1,7 @@
 //! Notes: what the nodes of a typed state tell each other about their releases.
 //!
-//! A note is an [`AppendEntries`] of term 0, which no leader has, and its parts are the entries. Earlier releases discard it as stale, in
-//! silence and with any codec, whereas a new kind of message would be an error for a codec that is derived from their types.
+//! A note is an [`AppendEntries`] of term 0, which no leader has, and its parts are the entries. A node without a typed state
+//! discards it as stale, in silence.
 
 use super::entry::Batch;
 use super::message::{AppendEntries, LogHeader, RaftMessage};
@@ -13,7 +13,7 @@ use crate::types::message::LogPosition;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Topic {
     /// A question of the survey. Its part says in one byte whether the digest must be thorough, and then names the complete hash that the
-    /// verdict is about, if any. Release 0.2 ignores that part, and reports as usual.
+    /// verdict is about, if any.
     Question = 1,
     /// Replaces the report for such a question.
     Answer = 2,

@@ -13,7 +13,7 @@ use super::history::{Digest, Finding, History, Standing};
 use super::replication::{MachineView, Replication, Survey};
 use super::session::Sessions;
 #[cfg(feature = "serde")]
-use crate::diagnostics::fault_log::FaultLog;
+use crate::diagnostics::rate_limit::FaultLog;
 use crate::types::id::Id;
 
 /// How long a node waits before it repeats a digest that has failed.
@@ -230,7 +230,7 @@ impl<I: Id> Surveyor<I> {
                 self.requested = 0;
             }
         }
-        let is_thorough = self.is_typed && self.survey.is_thorough();
+        let is_thorough = self.survey.is_thorough();
         if is_thorough && !self.shared.is_thorough.load(SeqCst) {
             self.requested = 0;
         }

@@ -5,15 +5,12 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::time::sleep;
 
 use super::applied::{Applied, AppliedStream};
 use super::client::Client;
@@ -22,7 +19,7 @@ use super::error::CompactError;
 use super::node::Raft;
 use super::session::{SessionLimits, SessionProposal, Sessions};
 use super::store::LogStore;
-use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::rate_limit::LineBudget;
 use crate::encoding::snapshot;
 use crate::runtime::clock::now;
 use crate::types::id::Id;
@@ -32,9 +29,6 @@ const MIN_BYTES: usize = 1 << 20;
 
 /// How many bytes an entry counts for in addition to its data.
 const OVERHEAD: usize = 64;
-
-/// The pause before the snapshot with new rules is offered to the node again.
-const RETRY: Duration = Duration::from_secs(1);
 
 const PANICKED: &str =
     "the command panicked: restart all nodes with a release that handles it without panicking";
@@ -151,7 +145,6 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             stray_lines: LineBudget::default(),
             snapshot_lines: LineBudget::default(),
             compacting: None,
-            has_new_rules: false,
             panic: None,
         };
         let applied = self.applied_with_rules(0, newest);
@@ -188,8 +181,6 @@ struct StateMachine<I, T, F> {
     stray_lines: LineBudget,
     snapshot_lines: LineBudget,
     compacting: Option<Compacting>,
-    /// A snapshot is due, because it tells releases without rules that they are too old.
-    has_new_rules: bool,
     /// A panic of `run`. It continues when the node has the reason.
     panic: Option<Box<dyn Any + Send>>,
 }
@@ -258,7 +249,6 @@ where
                 return Err(PANICKED.to_owned());
             }
         };
-        self.has_new_rules |= self.sessions.rules() != rules;
         self.answers.send_modify(|copy| {
             // The original has accepted the same entry.
             let _ = copy.apply(entry, |_| answer.unwrap_or_default());
@@ -283,12 +273,11 @@ where
     }
 
     fn compact_if_due(&mut self, index: u64) {
-        let is_due = self.has_new_rules || self.new_bytes >= self.snapshot_len.max(MIN_BYTES);
+        let is_due = self.new_bytes >= self.snapshot_len.max(MIN_BYTES);
         if self.compacting.is_some() || !(is_due || self.client.wants_snapshot()) {
             return;
         }
         self.new_bytes = 0;
-        let has_new_rules = std::mem::take(&mut self.has_new_rules);
         let snapshot = match self.snapshot() {
             Ok(snapshot) => Bytes::from(snapshot),
             // The log still has everything, for a release with another type.
@@ -303,17 +292,9 @@ where
         };
         self.snapshot_len = snapshot.len();
         let client = self.client.clone();
-        self.compacting = Some(Box::pin(async move {
-            // Outside a runtime, a timer would panic.
-            let retries = has_new_rules && Handle::try_current().is_ok();
-            loop {
-                match client.compact(index, snapshot.clone()).await {
-                    // The member that was upgraded last has been down, so it may still be receiving the older snapshot.
-                    Err(CompactError::Busy) if retries => sleep(RETRY).await,
-                    result => return result,
-                }
-            }
-        }));
+        self.compacting = Some(Box::pin(
+            async move { client.compact(index, snapshot).await },
+        ));
     }
 
     fn snapshot(&self) -> Result<Vec<u8>, String> {

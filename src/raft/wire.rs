@@ -103,7 +103,7 @@ mod bytes {
         /// Returns the length of the longest frame in bytes, if nodes with these limits send each message whole.
         ///
         /// A [`Raft`](crate::raft::Raft) sends long messages in parts, which fit the default limit of a codec. Messages
-        /// stay whole only if either side is a release before 0.3, or a bare [`Replication`](crate::raft::Replication).
+        /// stay whole only if either side is a bare [`Replication`](crate::raft::Replication).
         ///
         /// In that case, pass the result to [`max_frame_len`] of the [`Mesh`](crate::transport::Mesh) or the codec. With
         /// the default limits, it is slightly over 1 MiB. All nodes must use the same value, so while their limits

@@ -215,13 +215,8 @@ fn attempt(path: &Path, before: Option<&str>, value: &[u8], locked: &AtomicU32) 
     if end != End::Locked {
         locked.store(0, Ordering::Relaxed);
     } else if locked.fetch_add(1, Ordering::Relaxed) >= ATTEMPTS {
-        let holder = if cfg!(windows) {
-            "a paused replica"
-        } else {
-            "a paused replica of an earlier release"
-        };
         return Err(io::Error::other(format!(
-            "another process keeps {} locked, probably {holder}: resume or terminate that process",
+            "another process keeps {} locked, probably a paused replica: resume or terminate that process",
             with_suffix(path, ".lock").display()
         )));
     }

@@ -15,7 +15,7 @@ const MAX_SECRETS: usize = 3;
 
 #[derive(Clone, Default)]
 pub(super) struct Secrets {
-    /// The newest first. Empty while a replica of 0.1.1 leads.
+    /// The newest first.
     known: Vec<u128>,
     /// The token that brought the newest secret. Tokens follow wall-clock time, so this also tells the secret's age.
     since: u64,
@@ -45,11 +45,6 @@ impl Secrets {
         self.known = secrets;
     }
 
-    /// Whether the transport needs a secret, and the known record has none. Its leader and standbys then cannot connect with this replica.
-    pub(super) fn are_missing(&self) -> bool {
-        self.known.is_empty() && self.next.is_some()
-    }
-
     /// Puts the secrets into a record that this replica writes. With `min_age`, a new secret is added if the newest one is that old.
     pub(super) fn write<I: Id>(&self, record: Record<I>, min_age: Option<Nanos>) -> Record<I> {
         let mut record = record.without_secrets();
@@ -74,8 +69,8 @@ impl fmt::Debug for Secrets {
 }
 
 impl<I: Id> Record<I> {
-    /// Secrets count only under the token that they were written with. A leader of 0.1.1 keeps the field, and sends it to anyone in its
-    /// heartbeats. That leader has another token, so the leaked secrets admit nobody.
+    /// Secrets count only under the token that they were written with. A record that 0.1.1 has stored can have the field of an
+    /// earlier leader, which that release has disclosed in its heartbeats.
     pub(crate) fn secrets(&self) -> (u64, Vec<u128>) {
         let field = self.more.get(FIELD).map_or("", |it| it.trim_matches('"'));
         let parts = field.split(' ');

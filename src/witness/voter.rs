@@ -202,14 +202,7 @@ impl<I: Id> Voter<I> {
         );
     }
 
-    fn begin(&mut self, now: Instant, mut swap: Option<Swap<I>>) {
-        if let Some(Swap { next, .. }) = &mut swap
-            && next.promised.is_none()
-            && next.lease() > self.election_timeout * 2
-        {
-            // If so long a lease stayed in the register, an earlier release would never consider the vote free.
-            next.hard_state.lease_ms = 0;
-        }
+    fn begin(&mut self, now: Instant, swap: Option<Swap<I>>) {
         self.number += 1;
         self.look_at = now + LOOK;
         let action = swap

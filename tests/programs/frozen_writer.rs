@@ -49,14 +49,9 @@ async fn a_frozen_writer_blocks_nobody_and_overwrites_nothing() {
             .stdout(Stdio::null())
             .stderr(File::create(&output).unwrap()),
     );
-    let lock = File::open(folder.join("orders.lock")).unwrap();
     let mut sums = Vec::new();
-    // A writer of commit 591148c asks for this lock, and must not get it during a write.
-    let is_in_a_write = || {
-        let is_locked = lock.try_lock().is_err();
-        lock.unlock().unwrap();
-        is_locked
-    };
+    // The folder of drafts exists only during a write.
+    let is_in_a_write = || folder.join("orders.tmps").exists();
     let mut frozen_in_a_write = 0;
     // The limit is a number of tries and not a time, because a starved writer needs long for each write.
     for _ in 0..10_000 {
@@ -68,7 +63,7 @@ async fn a_frozen_writer_blocks_nobody_and_overwrites_nothing() {
                 let sum = timeout(PATIENCE, add_one(&file)).await;
                 sums.extend(sum.expect("the frozen writer blocks nobody"));
             }
-            frozen_in_a_write += u32::from(is_in_a_write());
+            frozen_in_a_write += 1;
         }
         writer.signal("CONT");
         if frozen_in_a_write == 20 {

@@ -17,7 +17,6 @@ use streamraft::Register;
 use streamraft::register::{Opened, check, open};
 use support::postgres::Server;
 use support::reserved_port::ReservedPort;
-use support::{PATIENCE, until_async};
 use tokio_postgres::{Client, NoTls};
 
 use crate::{connect, leaders, refusal, schedules};
@@ -219,13 +218,8 @@ async fn a_dropped_table_says_nothing_about_the_leader() {
     admin.batch_execute(drop).await.unwrap();
     assert_eq!(register.read().await.unwrap(), None);
 
-    // A starting replica of 0.1 looks for this lock.
-    let presence = "pg_locks where classid = hashtext('streamraft replica')::oid";
-    assert_eq!(count(&admin, presence).await, 1);
-
     // A replica that starts after the drop has never seen the table, and the leader may have no connection.
     register.close_idle_connections();
-    until_async(PATIENCE, async || count(&admin, presence).await == 0).await;
     run(&admin, drop).await;
     let new = open(&address(&server, "test"), "orders").unwrap();
     assert_eq!(new.read().await.unwrap(), None);

@@ -65,8 +65,7 @@ fn judge(status: &Result<ClusterStatus, RequestError>) -> (&'static str, u8, Str
         _ if any(|it| it.role == Role::Leader && !it.answers) => ("leader_silent", 1,
             "The leader does not answer, but other nodes follow it. If it has just failed, they elect another one within seconds."),
         _ if any(|it| !it.answers) => ("standby_silent", 1,
-            "The leader answers, but another node does not. Unless that node only needs an upgrade, restart no further node until it is \
-             ready."),
+            "The leader answers, but another node does not. Restart no further node until that one is ready."),
         _ if any(|it| !it.is_ready) => ("not_ready", 1,
             "The leader answers, but a node is not ready. Restart no further node until it is."),
         _ => ("leading", 0, "The leader answers, and all nodes are ready."),

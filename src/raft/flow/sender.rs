@@ -27,7 +27,7 @@ enum Support {
     /// The window applies, and a message that must be cut waits.
     Unknown,
     Confirmed,
-    /// Messages are sent whole and at once. An occasional mark finds out whether the peer was upgraded.
+    /// Messages are sent whole and at once. An occasional mark finds out whether the peer sends receipts after all.
     Absent,
 }
 
@@ -298,7 +298,7 @@ impl<I> Sender<I> {
         self.lost.clear();
     }
 
-    /// The peer may return with another release.
+    /// The peer may return as another program.
     pub(super) fn on_disconnected(&mut self) {
         if self.support != Support::Unknown {
             (self.support, self.repeats, self.must_mark) = (Support::Unknown, 0, true);

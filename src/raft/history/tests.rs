@@ -47,13 +47,10 @@ fn a_verdict_decides_the_standing_and_the_checkpoint() {
 }
 
 #[test]
-fn an_older_comparison_a_majority_of_failed_digests_and_an_older_leader_leave_the_checkpoint() {
+fn an_older_comparison_and_a_pending_verdict_leave_the_checkpoint() {
     let checkpoint = Some(digest());
     for (digest, verdict) in [
         (Digest::exact(8, OTHER), Verdict::new(Majority, OTHER, true)),
-        (Digest::exact(10, 0), Verdict::new(Majority, 0, true)),
-        (Digest::exact(10, OTHER), Verdict::new(Majority, 0, true)),
-        (Digest::exact(10, OTHER), Verdict::new(Split, 0, true)),
         (Digest::exact(10, OTHER), Verdict::default()),
     ] {
         let mut history = History {
@@ -69,7 +66,19 @@ fn an_older_comparison_a_majority_of_failed_digests_and_an_older_leader_leave_th
 }
 
 #[test]
-fn a_verdict_travels_as_the_number_that_release_0_2_reads() {
+fn an_empty_state_is_judged_like_any_other() {
+    for (hash, standing, checkpoint) in [(0, Trusted, Some(10)), (OTHER, Outvoted, None)] {
+        let (mut history, digest) = (History::default(), Digest::exact(10, hash).into());
+        history.judge(&digest, Verdict::new(Majority, 0, true), false);
+        assert_eq!(
+            (history.standing, history.checkpoint.map(|it| it.index)),
+            (standing, checkpoint)
+        );
+    }
+}
+
+#[test]
+fn a_verdict_keeps_its_format() {
     for (verdict, number) in [
         (Verdict::NEVER, 0),
         (Verdict::default(), 1),

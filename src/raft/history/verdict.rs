@@ -32,7 +32,7 @@ const FLAGS: u64 = FINDING | BINDS;
 impl Verdict {
     pub(in crate::raft) const NEVER: Self = Self::new(Finding::Never, 0, false);
 
-    /// A member ignores a verdict against it that names a lower hash, because a leader of 0.2 counts failed digests as votes for 0.
+    /// A member of 0.3 ignores a verdict against it that names a lower hash.
     pub(in crate::raft) const MIN_HASH: u64 = FLAGS + 1;
 
     pub(in crate::raft) const fn new(finding: Finding, hash: u64, binds: bool) -> Self {
@@ -48,17 +48,12 @@ impl Verdict {
         matches!(self.finding, Finding::Majority | Finding::Split)
     }
 
-    pub(super) fn names_zero(self) -> bool {
-        self.hash < Self::MIN_HASH
+    /// Whether the verdict names a hash of this digest.
+    pub(super) fn names(self, digest: &Digest) -> bool {
+        digest.hashes().any(|it| it & !FLAGS == self.hash)
     }
 
-    /// The hash of this digest that the verdict names, if any.
-    pub(in crate::raft) fn shared_with(self, digest: &Digest) -> Option<u64> {
-        (digest.hashes()).find(|it| self.finding != Finding::Never && it & !FLAGS == self.hash)
-    }
-
-    /// The number that travels as the commit index of a question. A member of 0.2 looks for its verdict nowhere else, and takes 0 to
-    /// mean that it may trust its state.
+    /// The number that travels as the commit index of a question.
     pub(in crate::raft) fn encode(self) -> u64 {
         self.hash | if self.binds { BINDS } else { 0 } | self.finding as u64
     }

@@ -14,7 +14,7 @@ use crate::types::id::Id;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long the first writes of a node wait for the greetings of its peers. One that is down, or runs release 0.2, sends none.
+/// How long the first writes of a node wait for the greetings of its peers. One that is down sends none.
 const GRACE: Duration = Duration::from_millis(250);
 
 /// How long a member that has delayed writes is left out.

@@ -3,8 +3,8 @@
 //! A round of questions begins every `leadership_timeout`. If all members allow newer rules in one round, the leader appends the entry that
 //! puts them in force. Nothing else is stored. A survey stands beside its [`Replication`], so a log without one pays nothing.
 //!
-//! A question is an [`AppendEntries`] of term 0, which no leader has. Releases without surveys discard it as stale, in silence and with any
-//! codec. They never ask, so they never get an [`answer`].
+//! A question is an [`AppendEntries`] of term 0, which no leader has. A node without a survey discards it as stale, in silence.
+//! Such a node never asks, so it never gets an [`answer`].
 
 mod answer;
 mod comparison;
@@ -66,7 +66,7 @@ pub(in crate::raft) struct Survey<I> {
     verdict: Verdict,
     /// The complete hash that this verdict is about, if the leader has named it.
     judged: Option<u64>,
-    /// Whether the leader wants a thorough digest. `None`: it takes only reports.
+    /// Whether the leader wants a thorough digest. `None`: its state is not typed, so it takes only reports.
     is_thorough: Option<bool>,
     /// At most one message per member.
     outbox: Vec<(I, RaftMessage<I>)>,
@@ -111,9 +111,7 @@ impl<I: Id> Survey<I> {
         message: &RaftMessage<I>,
     ) -> bool {
         if let Some(leading) = &mut self.leading
-            && let Some(answer) = Answer::read(message, || {
-                self.is_thorough.is_none() || leading.comparison.is_empty()
-            })
+            && let Some(answer) = Answer::read(message)
         {
             if !log.is_from_member(from, answer.header) {
                 return false;
@@ -171,7 +169,7 @@ impl<I: Id> Survey<I> {
             let (rules, digest) = (machine.rules(), machine.digest.map(Arc::as_ref));
             let answer = match self.is_thorough {
                 Some(_) => answer::note(header, rules, digest, machine.is_unconfirmed),
-                None => answer::report(header, rules, digest, self.verdict),
+                None => answer::report(header, rules, digest),
             };
             self.outbox = vec![(leader, answer)];
         }
@@ -218,9 +216,9 @@ impl<I: Id> Survey<I> {
         self.compared
     }
 
-    /// Whether that digest must be thorough. A leader of 0.2 does not say so, and judges a hash that differs at once.
+    /// Whether that digest must be thorough.
     pub(in crate::raft) fn is_thorough(&self) -> bool {
-        self.is_thorough.unwrap_or(true)
+        self.is_thorough == Some(true)
     }
 
     /// Whether the verdict is about this digest. After a restart, it can be about that of the previous release, for the same entry.
@@ -357,9 +355,8 @@ impl<I: Id> Replication<I> {
         self.admit(header).is_ok() && self.members().any(|id| id == from)
     }
 
-    /// Purges the first entry, so that a restart starts from the snapshot. A release that predates rules then reports
-    /// that it is too old to read the snapshot. If it replayed the log, it would reach the entry that activates the
-    /// rules and report that another program wrote it.
+    /// Purges the first entry, so that a restart and a new member start from the snapshot. A replay of the whole log would let a release
+    /// with another `Default` or `apply` change the state that the snapshot protects.
     fn start_from_snapshot(&mut self) {
         if self.terms.purged().index == 0 && self.snapshot.is_some() && self.store.written() > 0 {
             self.terms.purge(1);

@@ -10,7 +10,7 @@
 //! | S3 with suspended versioning | none | `null` |
 //! | R2 | an id | none |
 //!
-//! So a write returns the version that a read would, which is also what replicas of earlier releases expect.
+//! So a write returns the version that a read would.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};

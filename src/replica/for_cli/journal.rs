@@ -102,7 +102,7 @@ fn millis(time: SystemTime) -> u64 {
 pub struct JobState {
     /// The leader, unless that is this replica.
     pub other_leader: Option<String>,
-    /// `None`: the leader is of an earlier release, or a service that uses the library.
+    /// `None`: the leader is a service that uses the library.
     pub job: Option<JobDescription>,
     /// When the process that has described the job was started.
     pub started_at: Option<SystemTime>,

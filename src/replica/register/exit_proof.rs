@@ -95,8 +95,8 @@ impl ExitProof {
         format!("\"{} {}\"", self.digest(me, me), self.socket)
     }
 
-    /// The digest covers the leader's id, because a leader of an older release keeps its predecessor's field, and would be taken for
-    /// exited. It covers the host's address, because clones of a running virtual machine differ in little else.
+    /// The digest covers the leader's id, so that the field counts only for the leader that has written it. It covers the host's
+    /// address, because clones of a running virtual machine differ in little else.
     fn digest(&self, me: &ReplicaId, leader: &ReplicaId) -> String {
         let host = me.address.rsplit_once(':').map(|(host, _)| host);
         digest((&self.namespace, host, leader))
@@ -219,7 +219,7 @@ mod tests {
         let next = replica("pod.3", "10.0.0.1:1");
         assert!(
             !proves(here, &next, gone.field(&old)),
-            "an older release has kept the field"
+            "the field is that of another leader"
         );
     }
 }

@@ -94,13 +94,6 @@ impl Key {
         })
     }
 
-    /// Offers and accepts this application protocol (ALPN). A side that names no protocol still connects.
-    #[cfg(feature = "replicated")]
-    pub(super) fn offer(&mut self, protocol: &[u8]) {
-        Arc::make_mut(&mut self.server).alpn_protocols = vec![protocol.to_vec()];
-        Arc::make_mut(&mut self.client).alpn_protocols = vec![protocol.to_vec()];
-    }
-
     /// Encrypts a connection that this node has dialled.
     pub(super) async fn dial(&self, io: Box<dyn Io>) -> io::Result<Encrypted> {
         let nameless = ServerName::from(Ipv4Addr::UNSPECIFIED);

@@ -7,7 +7,7 @@
 //!            ◀──── one byte: `ADMITTED`, or a refusal ───
 //! ```
 //!
-//! An operator claims no id, so it never displaces a peer. To a node of 0.2.0, `REQUEST` is just no hello, and it closes the connection.
+//! An operator claims no id, so it never displaces a peer. To a mesh without a gate, `REQUEST` is just no hello, and it closes the connection.
 //!
 //! Absent here: what is said on an admitted connection.
 
@@ -118,10 +118,6 @@ pub(crate) struct OperatorDialer {
 }
 
 impl OperatorDialer {
-    /// The error for a node that runs, and has accepted the secret.
-    pub(crate) const NOT_SERVED: &str = "the node has closed the connection, as streamraft 0.2.0 and earlier do, which serve no \
-        operators: upgrade the node, and pace that update by its readiness probe";
-
     /// For the nodes of this mesh, which carries the messages `M`.
     pub(crate) fn new<M: Wire>(mesh: &MeshBuilder) -> Self {
         Self {
@@ -169,7 +165,9 @@ impl OperatorDialer {
             Ok(_) => {
                 "the node has refused the connection for an unknown reason: upgrade this program"
             }
-            Err(_) => Self::NOT_SERVED,
+            Err(_) => {
+                "the node has closed the connection: check that it is a `Replicated`, and try again"
+            }
         };
         Err(refusal.to_owned())
     }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
-use std::rc::Rc;
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -90,15 +89,10 @@ async fn the_leader_names_the_member_that_holds_the_switch_back() {
     group.run(ms(500)).await;
     assert_eq!(write(&mut group, "").await.unwrap(), "1");
 
-    // An older release must meet the snapshot before the entry with the rules, at which it would blame another program.
-    assert!(group.nodes.values().all(|it| it.log().purged().index > 0));
     release(restart(&mut group, 3, limits), 0, 0);
     group.run(ms(500)).await;
     let error = group.failures[0].1.to_string();
-    assert!(
-        error.contains("snapshot") && error.contains("run a release with rules 1"),
-        "{error}"
-    );
+    assert!(error.contains("run a release with rules 1"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -190,31 +184,6 @@ async fn clients_of_a_new_cluster_do_not_wait_once_the_rules_are_agreed() {
         let opened = group.until(timeout(ms(100), client.session())).await;
         assert!(matches!(opened, Ok(Ok(_))), "rules {rules}: {opened:?}");
     }
-}
-
-/// The last node to be updated has been away, so it needs the leader's snapshot. The leader cannot replace that snapshot meanwhile.
-#[tokio::test(start_paused = true)]
-async fn the_snapshot_with_new_rules_is_stored_although_the_older_one_was_in_use() {
-    let limits = LogLimits::default().trailing(10_000).cache(0);
-    let mut group = Group::new(3, limits);
-    for (id, node) in &mut group.nodes {
-        release(node, 1, u32::from(*id != 3));
-    }
-    group.run(ms(1_000)).await;
-    group.deaf = Some(3);
-    for _ in 0..2 {
-        write(&mut group, &"x".repeat(600_000)).await.unwrap();
-    }
-    group.run(ms(1_000)).await;
-    let trouble = Rc::clone(&group.nodes[&3].store().trouble);
-    (group.deaf, trouble.borrow_mut().stalls) = (None, true);
-    group.client(3).allow_rules(1);
-    group.run(ms(3_000)).await;
-    let is_newest = |node: &Node| node.log().snapshot().unwrap().position == node.log().last();
-    assert!(is_newest(&group.nodes[&2]) && !is_newest(&group.nodes[&1]));
-    trouble.borrow_mut().stalls = false;
-    group.run(ms(3_000)).await;
-    assert!(group.nodes.values().all(is_newest));
 }
 
 /// A mesh closes a peer's new connection if the first message names no cluster, and the old connection still delivers its backlog.

@@ -32,7 +32,7 @@ async fn versioning_can_change_under_a_writer(kind: Kind) {
             server.set_versioning(status);
         }
         version = renew(&writer, &server.address("orders"), version).await;
-        // Heartbeats carry the version to replicas of earlier releases, which expect the id in it.
+        // Heartbeats carry the version to other replicas, which expect the id in it.
         let (id, _) = version.as_ref().unwrap().split_once(' ').unwrap();
         assert_eq!(!["", "null"].contains(&id), status == "Enabled", "{id}");
         let registers = connect(&server.address(status));

@@ -56,7 +56,7 @@ async fn only_the_credentials_in_a_file_may_change() {
         second.replace("/postgres", "/template1"),
         second.replace(":5432", ":5433"),
         format!("{second}?schema=b"),
-        format!("{second}?sslmode=disable"),
+        format!("{second}?channel_binding=disable"),
         format!("{second}?options=-csearch_path%3Db"),
     ] {
         write(&moved);
@@ -93,9 +93,8 @@ async fn a_new_user_must_find_the_same_row() {
     let error = register.swap(None, vec![2]).await.unwrap_err().to_string();
     assert!(error.contains("restart the replicas"), "{error}");
 
-    // Without any table, the connection stays even on a full server, so it can repeat the error.
-    let migration = "drop schema a, b cascade; alter user b connection limit 0";
-    run(&admin, migration).await;
+    // Without any table, each new connection repeats the error.
+    run(&admin, "drop schema a, b cascade").await;
     for _ in 0..3 {
         let error = register.read().await.unwrap_err().to_string();
         assert!(error.contains("restart the replicas"), "{error}");

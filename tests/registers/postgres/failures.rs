@@ -40,33 +40,25 @@ async fn during_migration(server: &Server, admin: &Client) -> Opened {
 
 async fn assert_new_replica_waits(server: &Server, admin: &Client) {
     assert_one_connection(admin).await;
-    let presence = "pg_locks where classid = hashtext('streamraft replica')::oid";
-    assert_eq!(
-        count(admin, presence).await,
-        1,
-        "replicas of 0.1 look for it"
-    );
     run(admin, "create schema authorization app").await;
     let new = open(&address(server, "app"), "orders").unwrap();
     assert_eq!(new.read().await.unwrap(), None, "a leader may still run");
 }
 
 #[tokio::test]
-async fn a_new_replica_detects_one_whose_statements_and_logins_fail() {
+async fn a_connection_stays_while_its_statements_and_new_logins_fail() {
     let server = Server::require("");
     let admin = admin(&server).await;
     let register = during_migration(&server, &admin).await;
     assert_fails(&register, "search_path").await;
     run(&admin, "alter user app nologin").await;
     assert_fails(&register, "not permitted to log in").await;
-    run(&admin, "alter user app login connection limit 1").await;
-    assert_fails(&register, "too many connections").await;
-    run(&admin, "alter user app connection limit -1").await;
+    run(&admin, "alter user app login").await;
     assert_new_replica_waits(&server, &admin).await;
 }
 
 #[tokio::test]
-async fn a_new_replica_detects_one_whose_table_was_revoked_and_then_dropped() {
+async fn a_connection_stays_after_its_table_was_revoked_and_then_dropped() {
     let server = Server::require("");
     let admin = admin(&server).await;
     let setup = format!(
@@ -81,34 +73,6 @@ async fn a_new_replica_detects_one_whose_table_was_revoked_and_then_dropped() {
     }
     run(&admin, "drop table streamraft_registers").await;
     assert_new_replica_waits(&server, &admin).await;
-}
-
-#[tokio::test]
-async fn without_a_table_a_connection_frees_its_slot_only_for_a_new_search_path() {
-    let server = Server::require("");
-    let admin = admin(&server).await;
-    for (options, change, is_kept) in [
-        ("", "", true),
-        ("", "alter user app set work_mem = '9MB'", true),
-        ("", "alter user app set search_path = app", false),
-        ("", "alter user app reset search_path", false),
-        ("?schema=old", "alter user app set search_path = app", true),
-        ("", "alter database postgres set search_path = app", true),
-        ("", "revoke select on pg_settings from public", false),
-    ] {
-        let setup = r#"create user app; alter user app set search_path = old, "My shop";
-            create schema authorization app; create schema old authorization app"#;
-        run(&admin, setup).await;
-        let register = open(&(address(&server, "app") + options), "orders").unwrap();
-        register.read().await.unwrap();
-        let migration = "drop schema old cascade; alter user app connection limit 0";
-        run(&admin, &format!("{migration}; {change}")).await;
-        assert_fails(&register, "search_path").await;
-        assert_fails(&register, "too many connections").await;
-        run(&admin, "create schema old authorization app").await;
-        assert_eq!(register.read().await.is_ok(), is_kept, "{options} {change}");
-        run(&admin, "drop owned by app; drop user app").await;
-    }
 }
 
 #[tokio::test]

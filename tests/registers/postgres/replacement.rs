@@ -1,6 +1,6 @@
 //! When a connection whose statements fail is kept, and when it makes room for a new one.
 //!
-//! Closing it too early hides the leader from a replica that finds no table. Keeping it too long can block the login that would work.
+//! Closing it too early makes the job depend on a new login. Keeping it too long can block the login that would work.
 
 use std::cell::Cell;
 use std::future::pending;
@@ -23,7 +23,7 @@ use tokio_postgres::Client;
 use self::Job::{GoesOn, NeedsLogin, NeedsRepair};
 use self::Old::{Closed, Kept};
 use super::failures::COLUMNS;
-use super::{address, admin, count, run, session};
+use super::{address, admin, run, session};
 
 /// Why the statements on the old connection fail.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -68,7 +68,7 @@ const LOGINS: [Login; 5] =
 #[rustfmt::skip]
 const RULE: [(Fault, [(Old, Job); 5]); 5] = [
     // The new table is empty, so the replica waits for a lifetime as a follower, which logs in for each operation.
-    (Fault::MissingTable, [(Kept, NeedsRepair),   (Kept, NeedsLogin),   (Kept, NeedsRepair),   (Kept, NeedsRepair),   (Kept, NeedsRepair)]),
+    (Fault::MissingTable, [(Kept, NeedsRepair),   (Kept, NeedsLogin),   (Closed, NeedsRepair), (Closed, NeedsRepair), (Closed, NeedsRepair)]),
     (Fault::RevokedRight, [(Kept, NeedsRepair),   (Kept, NeedsRepair),  (Closed, NeedsRepair), (Closed, NeedsRepair), (Closed, NeedsRepair)]),
     (Fault::DroppedRole,  [(Closed, GoesOn),      (Kept, NeedsLogin),   (Closed, GoesOn),      (Closed, GoesOn),      (Closed, GoesOn)]),
     (Fault::LockTimeout,  [(Kept, NeedsRepair),   (Kept, NeedsRepair),  (Kept, NeedsRepair),   (Kept, NeedsRepair),   (Kept, NeedsRepair)]),
@@ -202,20 +202,24 @@ impl Database {
         self.run(sql).await;
     }
 
-    /// Whether the old role holds the lock that starting replicas look for. No new connection can take that lock during a fault.
-    async fn has_old_connection(&self) -> bool {
-        let locks = "pg_locks join pg_stat_activity using (pid) where datname = current_database()
-            and classid = hashtext('streamraft replica')::oid and usename is distinct from datname || '_new'";
-        count(&self.admin, locks).await > 0
+    /// The server's processes for the connections of the register.
+    async fn backends(&self) -> Vec<i32> {
+        let sql = "select pid from pg_stat_activity where datname = current_database() and application_name = 'streamraft'";
+        // During the fault `LockTimeout`, this session is in a transaction, which would keep its first view of the table.
+        self.run("select pg_stat_clear_snapshot()").await;
+        let rows = self.admin.query(sql, &[]).await.unwrap();
+        rows.iter().map(|row| row.get(0)).collect()
     }
 
     async fn check(self, leadership: Leadership, fault: Fault, (old, job): (Old, Job)) {
-        let name = &self.name;
+        let (name, before) = (&self.name, self.backends().await);
+        let has_old_connection =
+            async || self.backends().await.iter().any(|it| before.contains(it));
         self.cause(fault).await;
         sleep(FAULT_DURATION).await;
         match old {
-            Kept => assert!(self.has_old_connection().await, "{name} is closed"),
-            Closed => until_async(PATIENCE, async || !self.has_old_connection().await).await,
+            Kept => assert!(has_old_connection().await, "{name} is closed"),
+            Closed => until_async(PATIENCE, async || !has_old_connection().await).await,
         }
         if job != GoesOn {
             until_async(PATIENCE, async || !leadership.is_leader()).await;

@@ -6,7 +6,7 @@
 
 use bytes::{Buf, BufMut};
 
-use crate::raft::history::{Digest, Fields, Verdict};
+use crate::raft::history::{Digest, Fields};
 use crate::raft::message::{AppendEntries, LogHeader, RaftMessage, Report};
 use crate::raft::note::Topic;
 use crate::types::message::LogPosition;
@@ -35,18 +35,11 @@ pub(super) fn note<I>(
     ))
 }
 
-pub(super) fn report<I>(
-    header: LogHeader,
-    rules: u32,
-    digest: Option<&Digest>,
-    verdict: Verdict,
-) -> RaftMessage<I> {
-    // If an equal state can have the hash that the leader has named, that hash tells the leader that only defaults differ.
-    let hash = |it: &Digest| Some((it.index, verdict.shared_with(it).or(it.fingerprint)?));
+pub(super) fn report<I>(header: LogHeader, rules: u32, digest: Option<&Digest>) -> RaftMessage<I> {
     RaftMessage::Report(Report {
         header,
         rules,
-        digest: digest.and_then(hash),
+        digest: digest.map(|it| (it.index, it.complete)),
     })
 }
 
@@ -58,21 +51,15 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    /// `counts_zero`: the state is not typed, or the leader's own has the hash 0.
-    pub(super) fn read<I>(
-        message: &RaftMessage<I>,
-        counts_zero: impl Fn() -> bool,
-    ) -> Option<Self> {
+    pub(super) fn read<I>(message: &RaftMessage<I>) -> Option<Self> {
         if let RaftMessage::Report(report) = message {
-            // Release 0.2 reports a failed digest as 0, which is also the hash of an empty state.
-            let digest = report
-                .digest
-                .filter(|(_, hash)| *hash != 0 || counts_zero());
             return Some(Self {
                 header: report.header,
                 rules: report.rules,
                 is_unconfirmed: false,
-                digest: digest.map(|(index, hash)| Digest::exact(index, hash)),
+                digest: report
+                    .digest
+                    .map(|(index, hash)| Digest::exact(index, hash)),
             });
         }
         let (note, entries) = Topic::Answer.find(message)?;
@@ -116,7 +103,7 @@ mod tests {
                 entries,
             ))
         };
-        let answer = Answer::read(&message(&part), || false).unwrap();
+        let answer = Answer::read(&message(&part)).unwrap();
         let digest = answer.digest.unwrap();
         assert_eq!((answer.header, answer.rules), (LogHeader::new(3, 4), 2));
         assert_eq!(
@@ -128,9 +115,7 @@ mod tests {
             message(&part)
         );
         for len in (0..part.len()).filter(|len| *len != 16) {
-            let digest = Answer::read(&message(&part[..len]), || false)
-                .unwrap()
-                .digest;
+            let digest = Answer::read(&message(&part[..len])).unwrap().digest;
             assert!(digest.is_none_or(|it| !it.is_thorough()), "{len}");
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{MachineView, Replication};
-use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::rate_limit::LineBudget;
 use crate::raft::history::{Digest, Finding, Verdict};
 use crate::types::id::Id;
 
@@ -38,8 +38,6 @@ pub(super) struct Comparison<I> {
     /// The complete hashes have differed in the previous comparison, so this one also compares the fields.
     pub(super) is_thorough: bool,
     own: Option<Arc<Digest>>,
-    /// A question has named the leader's hash, so a member whose state is equal could answer with it.
-    has_offered: bool,
     digests: BTreeMap<I, Arc<Digest>>,
     /// For each digest that can be judged, the complete hash of the first one that it agrees with.
     hashes: BTreeMap<I, u64>,
@@ -67,7 +65,6 @@ impl<I: Id> Comparison<I> {
             is_enabled: true,
             is_thorough: false,
             own: None,
-            has_offered: false,
             digests: BTreeMap::new(),
             hashes: BTreeMap::new(),
             majority: None,
@@ -82,7 +79,7 @@ impl<I: Id> Comparison<I> {
 
     /// Keeps the digest that a member has reported, if it belongs to the chosen entry.
     pub(super) fn insert(&mut self, id: &I, digest: Option<Digest>) {
-        if let Some(digest) = digest.filter(|it| it.index == self.index && self.has_offered) {
+        if let Some(digest) = digest.filter(|it| it.index == self.index && self.own.is_some()) {
             self.digests.insert(id.clone(), Arc::new(digest));
         }
     }
@@ -94,11 +91,6 @@ impl<I: Id> Comparison<I> {
         } else if self.next.is_some() && self.hurried.insert(id.clone()) {
             self.next = Some(self.began);
         }
-    }
-
-    /// Whether the leader's state has the hash 0.
-    pub(super) fn is_empty(&self) -> bool {
-        (self.own.as_ref()).is_some_and(|it| it.complete == 0 || it.fingerprint == Some(0))
     }
 
     /// Waits for the leader's own digest, and measures its cost.
@@ -162,7 +154,6 @@ impl<I: Id> Comparison<I> {
                 .is_some_and(|first| hashes.any(|it| it != first));
             self.clear();
         }
-        self.has_offered = self.own.is_some();
         self.index
     }
 

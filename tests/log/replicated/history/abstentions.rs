@@ -4,12 +4,11 @@ use std::cell::Cell;
 
 use serde::ser::Error;
 use serde::{Deserialize, Serialize, Serializer};
-use streamraft::raft::RaftMessage;
 use streamraft::replicated::{ReplicatedHandle, StateMachine};
 use support::traces::listen;
 use tracing::Level;
 
-use super::{Lenient, order, run_with};
+use super::{Lenient, order};
 use crate::ms;
 use crate::replicated::{short_log, start, three};
 
@@ -55,6 +54,7 @@ async fn failed_digests_outvote_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_failed_digest_is_repeated_although_nobody_writes() {
     for role in [0, 1] {
         let (mut group, ids, [.., orders]) = three::<Lenient>(short_log()).await;
@@ -67,23 +67,4 @@ async fn a_failed_digest_is_repeated_although_nobody_writes() {
         group.run(ms(12_000)).await;
         assert!(!wrong.is_ready() && orders.is_ready(), "role {role}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_zero_that_an_earlier_release_reports_for_a_failed_digest_is_no_vote() {
-    let (mut group, _, [leader, ..]) = three::<Lenient>(short_log()).await;
-    order(&mut group, &leader).await;
-    let mut count = 0;
-    run_with(&mut group, ms(7_000), |_, message| match message {
-        RaftMessage::AppendEntries(question) if question.header.term == 0 => {
-            question.entries = None;
-        }
-        RaftMessage::Report(report) => {
-            report.digest = report.digest.map(|(index, _)| (index, 0));
-            count += usize::from(report.digest.is_some());
-        }
-        _ => {}
-    })
-    .await;
-    assert!(count > 2 && leader.is_ready());
 }

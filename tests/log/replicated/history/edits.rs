@@ -275,6 +275,7 @@ async fn update_and_roll_back(shapes: &[&'static str]) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_release_that_follows_the_guide_is_deployed_and_rolled_back() {
     update_and_roll_back(&SHAPES[..1]).await;
 }

@@ -146,6 +146,7 @@ fn any_edit(rng: &mut Rng) -> Edit {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn no_restart_crash_or_changed_default_is_refused_or_reported() {
     for seed in seeds(3) {
         let (mut rng, (log, _guard)) = (Rng::new(seed), listen(Level::WARN));

@@ -1,13 +1,13 @@
 //! A node that joins with an empty log is ready only when a majority has its state.
 
 use streamraft::Config;
-use streamraft::raft::{LogStore, Raft, RaftMessage, SavedCommit};
+use streamraft::raft::{LogStore, Raft, SavedCommit};
 use streamraft::replicated::{ReplicatedHandle, StateMachine};
 use support::traces::listen;
 use tokio::time::Instant;
 use tracing::Level;
 
-use super::{Lenient, Orders, Strict, crash, order, run_with, stop};
+use super::{Lenient, Orders, Strict, crash, order, stop};
 use crate::ms;
 use crate::node::{Group, Troubled, config};
 use crate::replicated::{restart, short_log, start, three};
@@ -74,6 +74,7 @@ async fn a_changed_apply_on_a_new_disk_is_never_ready() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn new_rules_and_restarts_do_not_make_it_ready_and_it_says_why() {
     let (log, _guard) = listen(Level::WARN);
     let (mut group, [_, id, _], [orders, ..]) = three::<Lenient>(short_log()).await;
@@ -96,20 +97,11 @@ async fn new_rules_and_restarts_do_not_make_it_ready_and_it_says_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_disk_is_ready_under_a_leader_that_takes_only_reports_or_compares_nothing() {
-    for compares in [true, false] {
-        let (mut group, [leader, id, _], [orders, ..]) = three::<Lenient>(short_log()).await;
-        order(&mut group, &orders).await;
-        group.client(leader).compare_states(compares);
-        let node = new_disk::<Lenient>(&mut group, id, 100);
-        run_with(&mut group, ms(7_000), |_, message| {
-            if let RaftMessage::AppendEntries(note) = message
-                && note.header.term == 0
-            {
-                note.entries = None;
-            }
-        })
-        .await;
-        assert!(node.is_ready());
-    }
+async fn a_new_disk_is_ready_under_a_leader_that_compares_nothing() {
+    let (mut group, [leader, id, _], [orders, ..]) = three::<Lenient>(short_log()).await;
+    order(&mut group, &orders).await;
+    group.client(leader).compare_states(false);
+    let node = new_disk::<Lenient>(&mut group, id, 100);
+    group.run(ms(7_000)).await;
+    assert!(node.is_ready());
 }

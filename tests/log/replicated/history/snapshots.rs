@@ -58,6 +58,7 @@ async fn cluster() -> (Group, u64, ReplicatedHandle<Bank>) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_member_that_stops_during_a_snapshot_abandons_it_and_stores_its_digest() {
     let (mut group, id, bank) = cluster().await;
     let before = snapshot_index(&group, id);
@@ -126,6 +127,7 @@ async fn nearly_due<T: StateMachine>(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_canary_gets_its_first_verdict_before_it_takes_a_snapshot_that_is_nearly_due() {
     for compared in [Compared::Nothing, Compared::OldEntries, Compared::NoOp] {
         let (mut group, id, _bank, canary) = nearly_due::<Canary>(compared).await;

@@ -49,6 +49,7 @@ async fn a_leader_hands_over_before_it_waits_for_its_state_machine_and_gives_up_
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_stop_succeeds_if_the_last_snapshot_fails_or_hangs() {
     for hangs in [false, true] {
         let mut group = Group::new(1, short_log());

@@ -30,6 +30,7 @@ async fn assert_serves_nothing<T: StateMachine<Command = u64>>(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_replica_that_differs_serves_nothing_but_votes_until_its_rollback() {
     for role in [0, 1] {
         let (mut group, ids, [.., orders]) = three::<Lenient>(short_log()).await;
@@ -66,6 +67,7 @@ async fn a_replica_that_differs_serves_nothing_but_votes_until_its_rollback() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn while_new_rules_wait_a_replica_that_differs_serves_but_stores_nothing_that_blocks_its_rollback()
  {
     let (mut group, [_, id, _], [orders, ..]) = three::<Lenient>(short_log()).await;

@@ -8,7 +8,7 @@ use support::sample::{assert_sample, conversation};
 use tokio::net::TcpListener;
 
 use super::shop::{Shop, all_commands, queries};
-use super::socket::Socket;
+use super::socket::{SERVICE, Socket};
 use super::{during, is_wanted};
 use crate::replicated::nodes::{CLIENT_SECRET, PATIENCE, alone};
 
@@ -16,9 +16,6 @@ const NAME: &str = "c45527e_client";
 
 /// The request that opens a session. Its response ends with the session's id.
 const OPEN: [u8; 1] = [0];
-
-/// Today's client appends the name of its service to each request. A node of 0.1.4 ignores those bytes.
-const SERVICE: &[u8] = b"\x04bank";
 
 /// The recording replaces the first session's id by this one, so that the conversation includes a session that has expired.
 const EXPIRED: u64 = 7;
@@ -110,7 +107,7 @@ async fn a_node_answers_the_stored_requests_with_the_stored_responses() {
             {
                 request = [new, rest].concat();
             }
-            node.send(&request).await;
+            node.send_request(&request).await;
             let mut response = node.receive().await;
             if request == OPEN {
                 let old = *session_id(&mut stored);
@@ -158,7 +155,7 @@ fn errors_keep_their_format() {
     let bytes = postcard::to_vec(&errors).unwrap();
     assert_sample("payloads/typed_errors.hex", &bytes);
     assert_eq!(postcard::from_bytes(&bytes), Ok(errors));
-    // Only a client that names its service gets this one.
+    // This one is newer than the sample.
     let refusal = RequestError::OtherService(text());
     assert_eq!(postcard::from_bytes(b"\x05\x03why"), Ok(refusal));
 }

@@ -27,6 +27,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::replicated::nodes::CLIENT_SECRET;
 
+/// The name of a client's service, which follows each of its requests. The stored requests lack it.
+pub(super) const SERVICE: &[u8] = b"\x04bank";
+
 pub(crate) struct Socket(TlsStream<TcpStream>);
 
 impl Socket {
@@ -68,6 +71,11 @@ impl Socket {
     pub(crate) async fn send(&mut self, message: &[u8]) {
         let len = u32::try_from(message.len()).unwrap().to_be_bytes();
         self.write(&[&len, message].concat()).await;
+    }
+
+    /// Sends a request for the service `bank`.
+    pub(crate) async fn send_request(&mut self, request: &[u8]) {
+        self.send(&[request, SERVICE].concat()).await;
     }
 
     pub(crate) async fn receive(&mut self) -> Vec<u8> {

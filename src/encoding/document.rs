@@ -21,6 +21,7 @@ mod columns;
 mod defaults;
 mod denied;
 pub(crate) mod difference;
+mod erased;
 mod explain;
 mod learned;
 mod notes;
@@ -32,6 +33,8 @@ mod tests;
 mod unknown;
 mod writer;
 
+use std::any::TypeId;
+use std::borrow::Cow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde::Serialize;
@@ -39,6 +42,7 @@ use serde::de::DeserializeOwned;
 
 use crate::encoding::digest::{MAX_LEVELS, Mode};
 use difference::{MAX_KEY, summary};
+pub(crate) use erased::{Decoder, Value};
 use notes::Notes;
 use records::{Cursor, MAX_DEPTH};
 #[cfg(feature = "replicated")]
@@ -76,7 +80,7 @@ pub(crate) fn caught<R>(run: impl FnOnce() -> Result<R, String>) -> Result<R, St
 
 /// Encodes a value without checking that it can be decoded.
 pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    writer::plain(value, MAX_LEVELS)
+    value.plain(MAX_LEVELS)
 }
 
 /// Equal for two values only if serde sees no difference between them, apart from the order of elements.
@@ -87,7 +91,7 @@ pub(crate) fn strict_digest<T: Serialize>(value: &T) -> Option<u64> {
 pub(crate) fn encode<T: Serialize + DeserializeOwned + 'static>(
     value: &T,
 ) -> Result<Vec<u8>, String> {
-    Draft::new(value)?.finish::<T>()
+    Draft::new(value)?.finish(Decoder::of::<T>(), TypeId::of::<T>())
 }
 
 /// An encoded value that has not been checked yet. The remaining steps do not need the value, so a large state is free again early.
@@ -100,12 +104,12 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    pub(crate) fn new<T: Serialize>(value: &T) -> Result<Self, String> {
-        caught(|| writer::draft(value, Mode::Strict, MAX_LEVELS))
+    pub(crate) fn new(value: &dyn Value) -> Result<Self, String> {
+        caught(|| value.draft(Mode::Strict, MAX_LEVELS, None))
     }
 
-    fn has_digest_of<T: Serialize>(&self, value: &T) -> bool {
-        self.mode.digest(value) == self.digest
+    fn has_digest_of(&self, value: &dyn Value) -> bool {
+        value.digest(self.mode).0 == self.digest
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -113,27 +117,25 @@ impl Draft {
     }
 
     /// Checks that the value can be decoded without a change. The error has the path to the part that cannot.
-    pub(crate) fn check<T: Serialize + DeserializeOwned>(&self) -> Result<(), String> {
-        let decoded = caught(|| from_bytes::<T>(&self.body));
-        let decoded = decoded.map_err(|error| explain::undecodable::<T>(&self.body, &error))?;
+    pub(crate) fn check(&self, decoder: Decoder<'_>) -> Result<(), String> {
+        let decoded = caught(|| (decoder.decode)(&self.body));
+        let decoded = decoded.map_err(|error| explain::undecodable(&self.body, decoder, &error))?;
         caught(|| {
-            let (digest, has_two_forms) = self.mode.digest_and_forms(&decoded);
+            let (digest, has_two_forms) = decoded.digest(self.mode);
             // With equal digests, `decode` finds every field again, unless the stored form is not the one that the digest covers.
             if digest != self.digest
-                || has_two_forms && lost_fields(&self.body, &decoded, 1) != Ok(Vec::new())
+                || has_two_forms && lost_fields(&self.body, &*decoded, decoder, 1) != Ok(Vec::new())
             {
-                return Err(explain::change(self, &decoded));
+                return Err(explain::change(self, &*decoded));
             }
             Ok(())
         })
     }
 
     /// [Checks](Self::check) the value, and returns the document.
-    pub(crate) fn finish<T: Serialize + DeserializeOwned + 'static>(
-        mut self,
-    ) -> Result<Vec<u8>, String> {
-        self.check::<T>()?;
-        let ids = self.default_ids::<T>()?;
+    pub(crate) fn finish(mut self, decoder: Decoder<'_>, id: TypeId) -> Result<Vec<u8>, String> {
+        self.check(decoder)?;
+        let ids = self.default_ids(decoder, id)?;
         self.body.extend(ids.iter().flat_map(|id| id.to_le_bytes()));
         Ok(self.body)
     }
@@ -170,33 +172,38 @@ pub(crate) fn decode_lossy<T: Serialize + DeserializeOwned>(
     if document.len() > MAX_DEPTH {
         records::depth(&mut Cursor::new(document), 1, MAX_DEPTH)?;
     }
-    match from_bytes::<T>(document) {
-        Ok(value) => lost_fields(document, &value, limit).map(|lost| (value, lost)),
+    let decoder = Decoder::of::<T>();
+    let (value, rest) = match from_bytes::<T>(document) {
+        Ok(value) => (value, Cow::Borrowed(document)),
         Err(error) => {
-            let (value, rest) = denied::decode(document, error)?;
-            lost_fields(&rest, &value, limit).map(|lost| (value, lost))
+            let rest = denied::strip(document, decoder, error)?;
+            (from_bytes(&rest)?, Cow::Owned(rest))
         }
-    }
+    };
+    let lost = lost_fields(&rest, &value, decoder, limit)?;
+    Ok((value, lost))
 }
 
 /// Up to `limit` fields that `value` has lost of the document that it was decoded from, apart from default fields.
-fn lost_fields<T: Serialize + DeserializeOwned>(
+fn lost_fields(
     document: &[u8],
-    value: &T,
+    value: &dyn Value,
+    decoder: Decoder<'_>,
     limit: usize,
 ) -> Result<Vec<String>, String> {
     // The value has just been decoded, so the stack has room for it. Release 0.1.4 stores values with more than `MAX_LEVELS` options
     // and newtypes, and a node that refused one would stop.
-    let again = writer::plain(value, usize::MAX)?;
+    let again = value.plain(usize::MAX)?;
     // A `MessagePack` value is no prefix of another one, so the body is the same. Or it differs only in the order of its hash maps.
     let is_reordered = || summary(&again).is_some_and(|it| summary(document) == Some(it));
     if document.starts_with(&again) || is_reordered() {
         return Ok(Vec::new());
     }
     drop(again);
-    unknown::lost::<T>(
+    unknown::lost(
         document,
-        writer::draft(value, Mode::Fast, usize::MAX)?,
+        value.draft(Mode::Fast, usize::MAX, None)?,
+        decoder,
         limit,
     )
 }

@@ -3,8 +3,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::sync_channel;
 
-use super::StateMachine;
-use crate::encoding::document::Specimen;
+use super::state::State;
+use crate::encoding::document::{Specimen, Value};
 use crate::runtime::blocking;
 
 /// From this size on, a state is checked, hashed and freed on another thread, while commands continue.
@@ -30,20 +30,20 @@ impl<R> Finished<R> {
 }
 
 impl<R: Send + 'static> Capture<R> {
-    /// Copies the state if that is [cheap](StateMachine::cheap_copy), and calls `encode` otherwise.
-    pub(super) fn new<T: StateMachine>(
-        state: &T,
-        encode: fn(&T) -> Result<Specimen, String>,
+    /// Copies the state if that is [cheap](super::StateMachine::cheap_copy), and calls `encode` otherwise.
+    pub(super) fn new(
+        state: &dyn State,
+        encode: fn(&dyn Value) -> Result<Specimen, String>,
         finish: impl FnOnce(Specimen) -> Result<R, String> + Send + 'static,
     ) -> Self {
         let finish = move |draft: Result<Specimen, String>| Finished {
             len: draft.as_ref().map_or(0, Specimen::len),
             result: draft.and_then(|draft| guarded(|| finish(draft))),
         };
-        let draft = match guarded(|| Ok(state.cheap_copy())) {
+        let draft = match guarded(|| Ok(state.boxed_copy())) {
             Ok(Some(copy)) => {
                 // The copy is dropped before the checks, which need memory for a decoded state.
-                let work = move || finish(guarded(move || encode(&copy)));
+                let work = move || finish(guarded(move || encode(&*copy)));
                 let work = Box::new(blocking::with_context(work));
                 let is_slow = true;
                 return Self { is_slow, work };

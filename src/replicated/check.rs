@@ -1,5 +1,6 @@
 //! [`Replicated::check`]: tests a user's state machine by applying the same commands to several copies.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt;
@@ -279,12 +280,14 @@ fn apply<T: StateMachine>(state: &mut T, command: &[u8], rules: u32) -> Result<T
 
 /// Takes a snapshot and restores it, as a node does that restarts.
 fn reload<T: StateMachine>(state: T) -> Result<T, String> {
-    let stored = Stored {
-        state,
-        ..Stored::new()
-    };
-    let snapshot = stored.encode()?;
-    Ok(Stored::decode(&snapshot, stored.position)?.state)
+    let stored = Stored::new(Box::new(state));
+    let restored = Stored::decode(
+        stored.state.state_type(),
+        &stored.encode()?,
+        stored.position,
+    )?;
+    let restored = <Box<dyn Any>>::downcast(restored.state);
+    Ok(*restored.map_err(|_| "the state has come back as another type")?)
 }
 
 /// Returns where two values differ, regardless of the order of their sequences.

@@ -1,38 +1,37 @@
 //! Identifies the program that a node runs, so that nodes can tell whether two runs have the same code.
 
-use std::any::TypeId;
 use std::env::consts::{ARCH, OS};
 use std::fs::File;
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::sync::LazyLock;
 
-use super::StateMachine;
+use super::state::StateType;
 use crate::raft::relay::Release;
 
 /// How much of each end of the file is read. The headers there have the linker's build id and the sizes of all sections.
 const END_LEN: u64 = 64 << 10;
 
-pub(super) fn release<T: StateMachine>() -> Release {
+pub(super) fn release(of: &StateType) -> Release {
     let library = if cfg!(target_env = "musl") {
         "musl"
     } else {
         ""
     };
     Release {
-        executable: id::<T>(),
+        executable: id(of),
         platform: crc32fast::hash([ARCH, OS, library].concat().as_bytes()),
-        rules: T::RULES,
+        rules: of.rules,
     }
 }
 
 /// Equal in two processes only if they run the same executable with the same type of state. It is never 0.
-pub(super) fn id<T: 'static>() -> u64 {
+pub(super) fn id(of: &StateType) -> u64 {
     // A program that cannot read its own file counts as another one at each start.
     static FILE: LazyLock<u64> =
         LazyLock::new(|| hash_file().unwrap_or_else(|_| RandomState::new().hash_one(0)));
     let mut hasher = DefaultHasher::new();
-    (*FILE, TypeId::of::<T>()).hash(&mut hasher);
+    (*FILE, of.id).hash(&mut hasher);
     hasher.finish().max(1)
 }
 

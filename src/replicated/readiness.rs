@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::handle::Shared;
+use super::untyped::{Shared, UntypedHandle};
 use super::{ReplicatedHandle, RequestError, StateMachine};
 use crate::runtime::clock::now;
 use crate::types::state::NodeState;
@@ -33,10 +33,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// `publishNotReadyAddresses` on the Service through which the nodes find each other.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.is_caught_up() && self.shared.clearance.load(Ordering::Relaxed) && {
-            let activity = self.shared.activity.borrow();
-            activity.is_voter && !activity.is_outvoted && !activity.is_stalled(now())
-        }
+        self.node.is_ready()
     }
 
     /// Returns `true` if this node has applied everything that was committed when it started, and takes requests.
@@ -45,11 +42,24 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// [`is_ready`](Self::is_ready), it stays `true` for as long as the node has no leader.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
+        self.node.is_caught_up()
+    }
+}
+
+impl UntypedHandle {
+    fn is_ready(&self) -> bool {
+        self.is_caught_up() && self.shared.clearance.load(Ordering::Relaxed) && {
+            let activity = self.shared.activity.borrow();
+            activity.is_voter && !activity.is_outvoted && !activity.is_stalled(now())
+        }
+    }
+
+    fn is_caught_up(&self) -> bool {
         let is_removed = self.shared.activity.borrow().is_removed;
         *self.shared.caught_up.borrow() && !is_removed && !self.shared.writes.is_closed()
     }
 
-    /// Returns why this node is not [ready](Self::is_ready).
+    /// Returns why this node is not [ready](ReplicatedHandle::is_ready).
     pub(super) fn explain_unready(&self, state: &NodeState) -> Option<&'static str> {
         if self.is_ready() {
             return None;
@@ -111,7 +121,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     }
 }
 
-impl<T> Shared<T> {
+impl Shared {
     /// Whether this node only finishes the requests that it has accepted, and then stops.
     pub(super) fn is_stopping(&self) -> bool {
         self.writes.is_closed() && !self.activity.borrow().has_left

@@ -9,9 +9,9 @@
 
 use bytes::{Buf, Bytes};
 
-use super::StateMachine;
 use super::capture::Capture;
-use super::document::{self, Specimen};
+use super::document::{self, Draft, Specimen};
+use super::state::{State, StateType};
 use crate::raft::Sessions;
 use crate::raft::relay::new_sessions;
 use crate::types::message::LogPosition;
@@ -19,9 +19,8 @@ use crate::types::message::LogPosition;
 pub(super) const MAGIC: [u8; 8] = *b"SRSTATE1";
 
 /// Everything that the log determines.
-#[derive(Debug)]
-pub(super) struct Stored<T> {
-    pub(super) state: T,
+pub(super) struct Stored {
+    pub(super) state: Box<dyn State>,
     pub(super) sessions: Sessions,
     /// The last entry that was applied.
     pub(super) position: LogPosition,
@@ -29,32 +28,36 @@ pub(super) struct Stored<T> {
     pub(super) is_broken: bool,
 }
 
-impl<T: StateMachine> Stored<T> {
-    pub(super) fn new() -> Self {
+impl Stored {
+    pub(super) fn new(state: Box<dyn State>) -> Self {
         Self {
-            state: T::default(),
-            sessions: new_sessions(T::RULES),
+            sessions: new_sessions(state.state_type().rules),
+            state,
             position: LogPosition::default(),
             is_broken: false,
         }
     }
 
-    pub(super) fn decode(snapshot: &[u8], position: LogPosition) -> Result<Self, String> {
-        Self::decode_dropping(snapshot, position, |loss| Err(undecodable(loss)))
+    pub(super) fn decode(
+        of: &StateType,
+        snapshot: &[u8],
+        position: LogPosition,
+    ) -> Result<Self, String> {
+        Self::decode_dropping(of, snapshot, position, |loss| Err(undecodable(loss)))
     }
 
     /// If the state's type would lose data of the snapshot, `may_drop` gets a description of that loss, and decides.
     pub(super) fn decode_dropping(
+        of: &StateType,
         snapshot: &[u8],
         position: LogPosition,
         may_drop: impl FnOnce(&str) -> Result<(), String>,
     ) -> Result<Self, String> {
         let (sessions, state) = split(snapshot)?;
         // The sessions come first, because newer rules explain a state that cannot be read.
-        let sessions = Sessions::decode(new_sessions(T::RULES).limits(), sessions);
+        let sessions = Sessions::decode(new_sessions(of.rules).limits(), sessions);
         let sessions = sessions.map_err(|error| error.to_string())?;
-        let (state, lost) =
-            document::decode_lossy(state, usize::MAX).map_err(|error| undecodable(&error))?;
+        let (state, lost) = (of.decode)(state).map_err(|error| undecodable(&error))?;
         if !lost.is_empty() {
             may_drop(&document::describe_loss(&lost))?;
         }
@@ -67,7 +70,9 @@ impl<T: StateMachine> Stored<T> {
     }
 
     pub(super) fn encode(&self) -> Result<Bytes, String> {
-        let state = document::encode(&self.state).map_err(|error| unstorable(&error))?;
+        let of = self.state.state_type();
+        let state = Draft::new(&*self.state).and_then(|it| it.finish(of.decoder, of.id));
+        let state = state.map_err(|error| unstorable(&error))?;
         Ok(join(&self.sessions.encode(), state))
     }
 
@@ -78,10 +83,10 @@ impl<T: StateMachine> Stored<T> {
         &self,
         inspect: impl FnOnce(&Specimen) + Send + 'static,
     ) -> Capture<Bytes> {
-        let sessions = self.sessions.encode();
-        Capture::new(&self.state, Specimen::storable, move |state| {
+        let (sessions, of) = (self.sessions.encode(), self.state.state_type());
+        Capture::new(&*self.state, Specimen::storable, move |state| {
             inspect(&state);
-            Ok(join(&sessions, state.finish::<T>()?))
+            Ok(join(&sessions, state.finish(of.decoder, of.id)?))
         })
     }
 }

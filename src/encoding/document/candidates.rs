@@ -2,13 +2,11 @@
 
 use std::ops::Range;
 
-use serde::de::DeserializeOwned;
-
 use super::difference::summary;
 use super::notes::{IS_FIELD, IS_FLATTENED, IS_UNORDERED};
 use super::records::{for_each_field, remove, splice};
 use super::table::Table;
-use super::{Draft, from_bytes};
+use super::{Decoder, Draft, Value};
 use crate::encoding::digest::{Mode, fast_hash};
 
 /// A default field's value is at most this long. Longer ones are not worth a test.
@@ -163,15 +161,16 @@ impl<'c, 'a> Group<'c, 'a> {
 
 impl Draft {
     /// Decodes the document as if it lacked these fields.
-    pub(super) fn without<T: DeserializeOwned>(
+    pub(super) fn without<'t>(
         &self,
+        decoder: Decoder<'t>,
         groups: &[&Group<'_, '_>],
-    ) -> Result<T, String> {
+    ) -> Result<Box<dyn Value + 't>, String> {
         let keys = || groups.iter().flat_map(|group| group.keys());
-        match from_bytes(&splice(&self.body, keys().collect(), HIDDEN_NAME)) {
+        match (decoder.decode)(&splice(&self.body, keys().collect(), HIDDEN_NAME)) {
             // Removing the fields needs a walk over the whole document, so it is only for types with `deny_unknown_fields`.
             Err(error) if self.mode == Mode::Strict && rejects_hidden_name(&error) => {
-                from_bytes(&remove(&self.body, keys().map(|it| it.start).collect())?)
+                (decoder.decode)(&remove(&self.body, keys().map(|it| it.start).collect())?)
             }
             decoded => decoded,
         }

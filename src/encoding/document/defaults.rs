@@ -5,14 +5,11 @@
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use super::candidates::{self, Group, mark};
 use super::learned::{self, Learned};
 use super::notes::IS_UNORDERED;
 use super::records::{Cursor, MAX_DEPTH, depth, for_each_field};
-use super::{Draft, MAX_TESTS, PANICKED, caught};
+use super::{Decoder, Draft, MAX_TESTS, PANICKED, Value, caught};
 
 /// A field that has only been seen at its default is tested again when it first has another value, in case it is computed. That is not
 /// urgent, so these tests of one document decode at most this many bytes, or the document twice.
@@ -20,14 +17,16 @@ const RETEST_BYTES: usize = 256 << 10;
 
 impl Draft {
     /// The ids of the default fields, in ascending order.
-    pub(super) fn default_ids<T: Serialize + DeserializeOwned + 'static>(
-        &self,
-    ) -> Result<Vec<u64>, String> {
+    pub(super) fn default_ids(&self, decoder: Decoder<'_>, id: TypeId) -> Result<Vec<u64>, String> {
         let cells = candidates::cells(self)?;
         let mut groups = candidates::groups(&cells);
         groups.retain(Group::can_hide);
         let mut defaults = BTreeMap::new();
-        for cell in self.prove::<T>(&groups).iter().flat_map(|it| it.cells) {
+        for cell in self
+            .prove(decoder, id, &groups)
+            .iter()
+            .flat_map(|it| it.cells)
+        {
             *defaults.entry(cell.id).or_insert(0_usize) += 1;
         }
         // Two places can have fields with the same id. A reader may drop them only if both hold their defaults.
@@ -39,11 +38,13 @@ impl Draft {
     }
 
     /// Returns the groups that hold their defaults.
-    fn prove<'g, 'c, 'a, T: Serialize + DeserializeOwned + 'static>(
+    fn prove<'g, 'c, 'a>(
         &self,
+        decoder: Decoder<'_>,
+        id: TypeId,
         groups: &'g [Group<'c, 'a>],
     ) -> Vec<&'g Group<'c, 'a>> {
-        let key = |group: &Group<'_, '_>| Some((group.place, group.kind?, TypeId::of::<T>()));
+        let key = |group: &Group<'_, '_>| Some((group.place, group.kind?, id));
         let mut retests = (RETEST_BYTES / self.len().max(1)).max(2);
         // Hiding a field also hides the fields inside it, which proves nothing about them. So each depth of values has its own decode.
         let (mut expected, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
@@ -64,7 +65,8 @@ impl Draft {
         }
         let mut proven = Vec::new();
         for groups in expected.into_values() {
-            let is_confirmed = caught(|| self.is_unchanged(&self.without::<T>(&groups)?, &groups));
+            let is_confirmed =
+                caught(|| self.is_unchanged(&*self.without(decoder, &groups)?, &groups));
             let next = if is_confirmed == Ok(true) {
                 &mut proven
             } else {
@@ -75,7 +77,7 @@ impl Draft {
         let confirmed = proven.len();
         for group in unknown.into_iter().take(MAX_TESTS) {
             let result =
-                caught(|| self.test::<T>(group)).unwrap_or_else(|error| failure(group, &error));
+                caught(|| self.test(decoder, group)).unwrap_or_else(|error| failure(group, &error));
             if let Some(key) = key(group) {
                 learned::add(key, result);
             }
@@ -83,22 +85,19 @@ impl Draft {
         }
         // Each of two fields can be computed from the other, and an older release may drop both.
         if proven.len() > confirmed.max(1)
-            && caught(|| self.is_unchanged(&self.without::<T>(&proven)?, &proven)) != Ok(true)
+            && caught(|| self.is_unchanged(&*self.without(decoder, &proven)?, &proven)) != Ok(true)
         {
             proven.truncate(confirmed);
         }
         proven
     }
 
-    fn test<T: Serialize + DeserializeOwned>(
-        &self,
-        group: &Group<'_, '_>,
-    ) -> Result<Learned, String> {
-        let decoded = self.without::<T>(&[group])?;
-        if self.is_unchanged(&decoded, &[group])? {
+    fn test(&self, decoder: Decoder<'_>, group: &Group<'_, '_>) -> Result<Learned, String> {
+        let decoded = self.without(decoder, &[group])?;
+        if self.is_unchanged(&*decoded, &[group])? {
             return Ok(Learned::Matched(group.mark));
         }
-        let marks = self.marks(&decoded, &[group])?.concat();
+        let marks = self.marks(&*decoded, &[group])?.concat();
         Ok(match Vec::from_iter(BTreeSet::from_iter(marks))[..] {
             [] => Learned::NoDefault,
             [default] if default != group.mark => Learned::Default(default),
@@ -107,11 +106,7 @@ impl Draft {
     }
 
     /// Whether `decoded`, which was decoded without the fields of `groups`, equals the original value.
-    fn is_unchanged<T: Serialize>(
-        &self,
-        decoded: &T,
-        groups: &[&Group<'_, '_>],
-    ) -> Result<bool, String> {
+    fn is_unchanged(&self, decoded: &dyn Value, groups: &[&Group<'_, '_>]) -> Result<bool, String> {
         if !self.has_digest_of(decoded) {
             return Ok(false);
         }
@@ -129,9 +124,9 @@ impl Draft {
     }
 
     /// For each group, the marks of the values that its fields have in `decoded`.
-    fn marks<T: Serialize>(
+    fn marks(
         &self,
-        decoded: &T,
+        decoded: &dyn Value,
         groups: &[&Group<'_, '_>],
     ) -> Result<Vec<Vec<u64>>, String> {
         let Self { body, notes, .. } = Self::new(decoded)?;

@@ -2,24 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use super::notes::Names;
 use super::records::{for_each_field, remove};
-use super::{caught, from_bytes, writer};
+use super::{Decoder, Value, caught};
 
 /// How many unknown fields are removed at most. Each costs a decode.
 const MAX_REMOVED: usize = 64;
 
-/// Decodes a document without the default fields that `T` rejects, beginning with the one in `error`. Also returns what is left of it.
+/// Returns the document without the default fields that the type rejects, beginning with the one in `error`.
 ///
 /// Serde names the field only in the text of its error. After a rewording, the document would be refused, which loses nothing.
 #[cold]
-pub(super) fn decode<T: Serialize + DeserializeOwned>(
+pub(super) fn strip(
     document: &[u8],
+    decoder: Decoder<'_>,
     mut error: String,
-) -> Result<(T, Vec<u8>), String> {
+) -> Result<Vec<u8>, String> {
     let (names, mut removed) = (Names::default(), BTreeSet::<Vec<u8>>::new());
     let Ok(end) = for_each_field(document, &names, |_| {}) else {
         return Err(error);
@@ -38,9 +36,9 @@ pub(super) fn decode<T: Serialize + DeserializeOwned>(
             }
         })?;
         let rest = remove(document, starts)?;
-        match from_bytes::<T>(&rest) {
-            Ok(value) if caught(|| has_no_new_values(document, &value, &removed)) == Ok(true) => {
-                return Ok((value, rest));
+        match (decoder.decode)(&rest) {
+            Ok(value) if caught(|| has_no_new_values(document, &*value, &removed)) == Ok(true) => {
+                return Ok(rest);
             }
             Ok(_) => break,
             Err(next) => error = next,
@@ -50,12 +48,12 @@ pub(super) fn decode<T: Serialize + DeserializeOwned>(
 }
 
 /// Another struct of this release may know a field with a removed name, and have filled in another default than the writer's.
-fn has_no_new_values<T: Serialize>(
+fn has_no_new_values(
     document: &[u8],
-    value: &T,
+    value: &dyn Value,
     removed: &BTreeSet<Vec<u8>>,
 ) -> Result<bool, String> {
-    let again = writer::plain(value, usize::MAX)?;
+    let again = value.plain(usize::MAX)?;
     let (names, mut counts) = (Names::default(), BTreeMap::<_, isize>::new());
     for (bytes, step) in [(document, 1), (&again[..], -1)] {
         for_each_field(bytes, &names, |field| {

@@ -1,11 +1,8 @@
 //! Finds the part of a value that cannot be stored, and says why. The messages end up in logs, so they contain keys but no values.
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use super::difference::{self, Part, Path, Reader};
 use super::records::{MAX_DEPTH, Token};
-use super::{Draft, caught, printable};
+use super::{Decoder, Draft, Value, caught, printable};
 use crate::encoding::pass::TOO_DEEP;
 
 /// Removes the quoted values from a message of serde, as in `invalid type: string "hunter2", expected u64`.
@@ -32,13 +29,12 @@ pub(super) fn without_values(message: &str) -> String {
 }
 
 /// Explains the `error` from decoding `body`.
-pub(super) fn undecodable<T: DeserializeOwned>(body: &[u8], error: &str) -> String {
-    // Only a deserializer with a reader reveals how far it has come.
+pub(super) fn undecodable(body: &[u8], decoder: Decoder<'_>, error: &str) -> String {
     let (mut rest, mut is_too_deep) = (body, false);
     let again = caught(|| {
         let mut from = rmp_serde::Deserializer::new(&mut rest).with_human_readable();
         from.set_max_depth(MAX_DEPTH);
-        T::deserialize(&mut from).map(drop).map_err(|error| {
+        (decoder.read)(&mut from).map_err(|error| {
             is_too_deep = matches!(error, rmp_serde::decode::Error::DepthLimitExceeded);
             printable(&error.to_string())
         })
@@ -65,7 +61,7 @@ pub(super) fn undecodable<T: DeserializeOwned>(body: &[u8], error: &str) -> Stri
 }
 
 /// Explains how `decoded` differs from the value that `draft` was made from.
-pub(super) fn change<T: Serialize>(draft: &Draft, decoded: &T) -> String {
+pub(super) fn change(draft: &Draft, decoded: &dyn Value) -> String {
     let again = match Draft::new(decoded) {
         Ok(again) => again,
         Err(error) => return format!("after it was decoded again, {error}"),

@@ -2,17 +2,16 @@
 //!
 //! All of them ignore the order of fields, of entries and of elements, and all fields that are empty.
 
+use std::any::TypeId;
 use std::cell::Cell;
-
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 
 use super::abridge::abridge;
 use super::candidates;
 use super::columns::{Column, columns, fingerprint};
 use super::records::{self, splice};
-use super::{Draft, MAX_TESTS, NIL, caught, from_bytes, writer};
-use crate::encoding::digest::Mode;
+use super::{Decoder, Draft, MAX_TESTS, NIL, Value, caught};
+use crate::encoding::digest::{MAX_LEVELS, Mode};
 
 /// An encoded state. Its hashes ignore types, because all releases must find the same ones.
 pub(crate) struct Specimen {
@@ -32,27 +31,26 @@ pub(crate) struct FieldHash {
 }
 
 impl Specimen {
-    pub(crate) fn new<T: Serialize>(value: &T) -> Result<Self, String> {
+    pub(crate) fn new(value: &dyn Value) -> Result<Self, String> {
         Self::with_mode(value, Mode::Fast)
     }
 
     /// A specimen that can [become a document](Self::finish) afterwards, so that one pass serves a digest and a snapshot. Its
     /// [`fingerprint`](Self::fingerprint) is not that of other releases, and fewer of its fields may count as defaults.
-    pub(crate) fn storable<T: Serialize>(value: &T) -> Result<Self, String> {
+    pub(crate) fn storable(value: &dyn Value) -> Result<Self, String> {
         Self::with_mode(value, Mode::Strict)
     }
 
-    fn with_mode<T: Serialize>(value: &T, mode: Mode) -> Result<Self, String> {
-        let (draft, complete) = (caught(|| writer::specimen(value, mode))?, Cell::new(None));
+    fn with_mode(value: &dyn Value, mode: Mode) -> Result<Self, String> {
+        let draft = caught(|| value.draft(mode, MAX_LEVELS, Some(BTreeSet::new())))?;
+        let complete = Cell::new(None);
         Ok(Self { draft, complete })
     }
 
     /// Checks a [`storable`](Self::storable) specimen, and returns its document.
-    pub(crate) fn finish<T: Serialize + DeserializeOwned + 'static>(
-        self,
-    ) -> Result<Vec<u8>, String> {
+    pub(crate) fn finish(self, decoder: Decoder<'_>, id: TypeId) -> Result<Vec<u8>, String> {
         debug_assert_eq!(self.draft.mode, Mode::Strict);
-        self.draft.finish::<T>()
+        self.draft.finish(decoder, id)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -71,11 +69,11 @@ impl Specimen {
     ///
     /// # Errors
     /// Fails if the type rejects or changes that state, as when its records refer to each other.
-    pub(crate) fn abridged<T: Serialize + DeserializeOwned>(&self) -> Result<Option<Self>, String> {
+    pub(crate) fn abridged(&self, decoder: Decoder<'_>) -> Result<Option<Self>, String> {
         let Some(body) = abridge(&self.draft) else {
             return Ok(None);
         };
-        let short = caught(|| Self::new(&from_bytes::<T>(&body)?))?;
+        let short = caught(|| Self::new(&*(decoder.decode)(&body)?))?;
         if short.complete()? != fingerprint(&body, &short.draft.notes.names)? {
             return Err("it comes back changed".to_owned());
         }
@@ -85,8 +83,9 @@ impl Specimen {
     /// The hashes of all fields, or none if there are too many. It decodes the state once for each path that `is_tested`.
     ///
     /// A field that `skip_serializing_if` has left out is an empty one, whose path is its name.
-    pub(crate) fn fields<T: Serialize + DeserializeOwned>(
+    pub(crate) fn fields(
         &self,
+        decoder: Decoder<'_>,
         is_tested: Option<&dyn Fn(u64) -> bool>,
     ) -> Vec<FieldHash> {
         let Some((complete, columns)) = columns(&self.draft, is_tested.is_some()) else {
@@ -96,7 +95,7 @@ impl Specimen {
         let is_default = |column: &Column| match is_tested {
             _ if column.hash == 0 => Some(true),
             _ if column.has_data => Some(false),
-            Some(is_tested) if is_tested(column.path) => Some(self.is_default::<T>(column)),
+            Some(is_tested) if is_tested(column.path) => Some(self.is_default(decoder, column)),
             _ => None,
         };
         let stored = columns.iter().map(|column| FieldHash {
@@ -123,26 +122,27 @@ impl Specimen {
     }
 
     /// Whether this release would have the same state after it has loaded a snapshot of a release without the field.
-    fn is_default<T: Serialize + DeserializeOwned>(&self, column: &Column) -> bool {
+    fn is_default(&self, decoder: Decoder<'_>, column: &Column) -> bool {
         let test = || {
             let without = records::remove(&self.draft.body, column.starts.clone())?;
-            Ok(self.draft.has_digest_of(&from_bytes::<T>(&without)?))
+            Ok(self.draft.has_digest_of(&*(decoder.decode)(&without)?))
         };
         !column.starts.is_empty() && caught(test) == Ok(true)
     }
 
-    /// The hash by which release 0.2 compares states whose types differ. It ignores the fields that hold their defaults, and decodes the
-    /// state once for each field that could.
+    /// The hash that compares states of different types without their [`fields`](Self::fields), which a state with too many of them and
+    /// a checkpoint of 0.2 lack. It ignores the fields that hold their defaults, and decodes the state once for each field that could.
     ///
     /// It uses nothing that the process has [`learned`](super::learned). A default can depend on other fields, so replicas that had
     /// learned it from different states would report different hashes for equal states.
-    pub(crate) fn fingerprint<T: Serialize + DeserializeOwned>(&self) -> Result<u64, String> {
+    pub(crate) fn fingerprint(&self, decoder: Decoder<'_>) -> Result<u64, String> {
         let (draft, names) = (&self.draft, &self.draft.notes.names);
         let (cells, mut defaults) = (candidates::cells(draft)?, Vec::new());
         for group in candidates::groups(&cells).into_iter().take(MAX_TESTS) {
             if fingerprint(group.value, names)? != 0
                 && group.can_hide()
-                && caught(|| Ok(draft.has_digest_of(&draft.without::<T>(&[&group])?))) == Ok(true)
+                && caught(|| Ok(draft.has_digest_of(&*draft.without(decoder, &[&group])?)))
+                    == Ok(true)
             {
                 defaults.extend(group.values());
             }

@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt::Debug;
 use std::net::IpAddr;
 
@@ -26,7 +26,10 @@ pub(super) fn read<T: Stored>(written: &impl Stored) -> Result<T, String> {
 }
 
 pub(super) fn fingerprint<T: Stored>(value: &T) -> u64 {
-    Specimen::new(value).unwrap().fingerprint::<T>().unwrap()
+    Specimen::new(value)
+        .unwrap()
+        .fingerprint(Decoder::of::<T>())
+        .unwrap()
 }
 
 fn yes() -> bool {
@@ -417,7 +420,9 @@ fn a_large_value_declares_a_name_in_each_of_its_roles() {
     // The writer caches names only after many entries.
     let late = [None, Some(0)].map(|memo| Step::Note(Note { memo }));
     let steps = Vec::from_iter((0..2_000).map(|_| Step::Memo(1)).chain(late));
-    let notes = writer::specimen(&steps, Mode::Fast).unwrap().notes;
+    let notes = super::Value::draft(&steps, Mode::Fast, MAX_LEVELS, Some(BTreeSet::new()))
+        .unwrap()
+        .notes;
     let hash = records::hash(b"memo");
     assert_eq!(notes.names.get(b"memo"), Some(&(hash, true)));
     assert_eq!(notes.skipped, Some([hash].into()));
@@ -448,8 +453,8 @@ fn a_reordered_list_is_found_by_its_path_unless_it_is_a_known_set() {
 fn the_fingerprint_of_a_state_without_defaults_needs_no_copy() {
     let specimen = Specimen::new(&"x".repeat(100_000)).unwrap();
     let used = allocation_counter::measure(|| {
-        specimen.fingerprint::<String>().unwrap();
-        specimen.fields::<String>(Some(&|_| true));
+        specimen.fingerprint(Decoder::of::<String>()).unwrap();
+        specimen.fields(Decoder::of::<String>(), Some(&|_| true));
     });
     assert!(used.bytes_max < 50_000, "{used:?}");
 }
@@ -592,7 +597,9 @@ fn the_hashes_of_fields_see_a_moved_value_and_stay_few_in_a_tree() {
         Some(Box::new(Tree { left, right }))
     }
     fn hashes<T: Stored>(value: &T) -> Vec<(u64, u64)> {
-        let fields = Specimen::new(value).unwrap().fields::<T>(None);
+        let fields = Specimen::new(value)
+            .unwrap()
+            .fields(Decoder::of::<T>(), None);
         fields.iter().map(|it| (it.path, it.hash)).collect()
     }
     let accounts = |ann, bob| {

@@ -7,11 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use super::records::{Field, for_each_field, splice};
-use super::{Draft, MAX_TESTS, NIL, caught, from_bytes, printable};
+use super::{Decoder, Draft, MAX_TESTS, NIL, caught, printable};
 
 /// Replaces a field's value. A type that reads the field rejects it or yields another result: `[{"\0": true}, "\0"]`.
 const POISON: &[u8] = b"\x92\x81\xa1\0\xc3\xa1\0";
@@ -20,9 +17,10 @@ const POISON: &[u8] = b"\x92\x81\xa1\0\xc3\xa1\0";
 const FEW: usize = 16;
 
 /// The names of up to `limit` fields with data that `again`, which was decoded from `document`, has lost.
-pub(super) fn lost<T: Serialize + DeserializeOwned>(
+pub(super) fn lost(
     document: &[u8],
     again: Draft,
+    decoder: Decoder<'_>,
     limit: usize,
 ) -> Result<Vec<String>, String> {
     // For each place, the sum of its values' hashes in the document, minus the sum of those that came back.
@@ -45,13 +43,14 @@ pub(super) fn lost<T: Serialize + DeserializeOwned>(
     let mut search = Search {
         body: body.to_vec(),
         again,
+        decoder,
         defaults: defaults.collect(),
         tests: 0,
     };
     let mut lost = Vec::new();
     while let Some((place, name)) = search.first_field(|it| places.contains_key(&it.place()))? {
         places.remove(&place);
-        if search.has_lost_data::<T>(place, &name)? && !lost.contains(&name) {
+        if search.has_lost_data(place, &name)? && !lost.contains(&name) {
             lost.push(name);
         }
         if lost.len() >= limit {
@@ -61,11 +60,12 @@ pub(super) fn lost<T: Serialize + DeserializeOwned>(
     Ok(lost)
 }
 
-struct Search {
+struct Search<'t> {
     /// The document, without the fields that were found to be dropped.
     body: Vec<u8>,
     /// The decoded value, encoded again.
     again: Draft,
+    decoder: Decoder<'t>,
     defaults: BTreeSet<u64>,
     tests: usize,
 }
@@ -78,7 +78,7 @@ struct Suspects {
     is_mixed: bool,
 }
 
-impl Search {
+impl Search<'_> {
     /// The place and name of the first field that matches. A field comes before the fields inside it.
     fn first_field(
         &self,
@@ -119,11 +119,7 @@ impl Search {
         Ok(by_id)
     }
 
-    fn has_lost_data<T: Serialize + DeserializeOwned>(
-        &mut self,
-        place: u64,
-        name: &str,
-    ) -> Result<bool, String> {
+    fn has_lost_data(&mut self, place: u64, name: &str) -> Result<bool, String> {
         let (mut droppable, mut has_lost) = (Vec::new(), false);
         for (id, Suspects { values, is_mixed }) in self.suspects(place)? {
             if has_lost || self.defaults.contains(&id) {
@@ -142,7 +138,7 @@ impl Search {
                         "too many fields have changed to check that this release knows them all, such as `{name}`"
                     ));
                 }
-                if self.are_ignored::<T>(values) {
+                if self.are_ignored(values) {
                     has_lost = true;
                     break;
                 }
@@ -152,14 +148,18 @@ impl Search {
             }
         }
         // The fields inside a dropped field need no test of their own.
-        if !droppable.is_empty() && self.are_ignored::<T>(&droppable) {
+        if !droppable.is_empty() && self.are_ignored(&droppable) {
             self.body = splice(&self.body, droppable, NIL);
         }
         Ok(has_lost)
     }
 
-    fn are_ignored<T: Serialize + DeserializeOwned>(&self, values: &[Range<usize>]) -> bool {
+    fn are_ignored(&self, values: &[Range<usize>]) -> bool {
         let poisoned = splice(&self.body, values.to_vec(), POISON);
-        caught(|| Ok(self.again.has_digest_of(&from_bytes::<T>(&poisoned)?))) == Ok(true)
+        caught(|| {
+            Ok(self
+                .again
+                .has_digest_of(&*(self.decoder.decode)(&poisoned)?))
+        }) == Ok(true)
     }
 }

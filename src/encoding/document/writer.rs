@@ -10,12 +10,12 @@ use serde::Serialize;
 use serde::de::Error as _;
 use serde::de::value::Error;
 
-use super::Draft;
 use super::difference::Path;
 use super::explain::without_values;
 use super::notes::{DIGEST, IS_FIELD, IS_FLATTENED, IS_UNORDERED, Notes, Role};
 use super::records::MAX_DEPTH;
-use crate::encoding::digest::{MAX_LEVELS, Mode, fast_hash};
+use super::{Draft, Value};
+use crate::encoding::digest::{Mode, fast_hash};
 use crate::encoding::pass::{Form, Name, Observer, Pass, Step, TOO_DEEP, pack};
 
 /// A hand-written `Serialize` can make a map look like a flattened struct. Each of its keys would be tested as a field, with a decode.
@@ -24,48 +24,40 @@ const MAX_FLATTENED: usize = 64;
 /// From this number of entries on, the writer caches the declared names in as many slots.
 const SLOTS: usize = 1_024;
 
-/// Returns only the bytes, which takes less than half the instructions of a [`draft`].
-pub(super) fn plain<T: Serialize>(value: &T, max_levels: usize) -> Result<Vec<u8>, String> {
-    let mut pass = Pass::new(Writer::<false>::default(), Mode::Fast, max_levels);
-    pass.observer.bytes.reserve(128);
-    let _ = pass.value(value);
-    pass.observer.check().map(|()| pass.observer.bytes)
-}
-
-pub(super) fn draft<T: Serialize>(
-    value: &T,
-    mode: Mode,
-    max_levels: usize,
-) -> Result<Draft, String> {
-    noted(value, mode, max_levels, None)
-}
-
-/// A draft whose notes also have the skipped fields.
-pub(super) fn specimen<T: Serialize>(value: &T, mode: Mode) -> Result<Draft, String> {
-    noted(value, mode, MAX_LEVELS, Some(BTreeSet::new()))
-}
-
-fn noted<T: Serialize>(
-    value: &T,
-    mode: Mode,
-    max_levels: usize,
-    skipped: Option<BTreeSet<u64>>,
-) -> Result<Draft, String> {
-    let mut pass = Pass::new(Writer::<true>::default(), mode, max_levels);
-    pass.observer.bytes.reserve(128);
-    pass.observer.notes.skipped = skipped;
-    let mut digest = pass.value(value).ok();
-    pass.observer.check()?;
-    // A digest covers the form that is not human-readable, which the writer has not seen.
-    if pass.has_two_forms.get() {
-        digest = mode.digest(value);
+impl<T: Serialize> Value for T {
+    fn plain(&self, max_levels: usize) -> Result<Vec<u8>, String> {
+        let mut pass = Pass::new(Writer::<false>::default(), Mode::Fast, max_levels);
+        pass.observer.bytes.reserve(128);
+        let _ = pass.value(self);
+        pass.observer.check().map(|()| pass.observer.bytes)
     }
-    Ok(Draft {
-        body: pass.observer.bytes,
-        notes: pass.observer.notes,
-        mode,
-        digest,
-    })
+
+    fn draft(
+        &self,
+        mode: Mode,
+        max_levels: usize,
+        skipped: Option<BTreeSet<u64>>,
+    ) -> Result<Draft, String> {
+        let mut pass = Pass::new(Writer::<true>::default(), mode, max_levels);
+        pass.observer.bytes.reserve(128);
+        pass.observer.notes.skipped = skipped;
+        let mut digest = pass.value(self).ok();
+        pass.observer.check()?;
+        // A digest covers the form that is not human-readable, which the writer has not seen.
+        if pass.has_two_forms.get() {
+            digest = mode.digest(self);
+        }
+        Ok(Draft {
+            body: pass.observer.bytes,
+            notes: pass.observer.notes,
+            mode,
+            digest,
+        })
+    }
+
+    fn digest(&self, mode: Mode) -> (Option<u64>, bool) {
+        mode.digest_and_forms(self)
+    }
 }
 
 #[derive(Default)]

@@ -2,7 +2,7 @@
 //!
 //! The id of a founding is the [id](crate::Membership::cluster_id) of its first cluster, so every release has drawn one, and a recovery
 //! keeps it. A restored cluster has a new id. The restore therefore records the founding's id as the label of the sessions, which is the
-//! only part of a snapshot that reaches later members and survives a rollback to 0.2.
+//! only part of a snapshot that reaches later members.
 //!
 //! A backup in format 1 has no id, but its term tells: a cluster's first term comes from wall-clock time, and each election adds one.
 

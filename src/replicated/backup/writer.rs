@@ -109,8 +109,7 @@ impl BackupWriter {
             };
             check_founding(&info, &found)?;
             match check_order(&info, &found) {
-                // A node of 0.2 records no cluster.
-                Err(_) if [0, info.lineage.cluster_id].contains(&found.lineage.cluster_id) => {
+                Err(_) if info.lineage.cluster_id == found.lineage.cluster_id => {
                     info = found;
                     Ok(false)
                 }

@@ -8,12 +8,13 @@ use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 
 use super::{Machine, Task};
-use crate::diagnostics::notices::LineBudget;
-use crate::encoding::document::{FieldHash, Specimen, caught};
+use crate::diagnostics::rate_limit::LineBudget;
+use crate::encoding::document::{Decoder, FieldHash, Specimen, caught};
 use crate::raft::Client;
 use crate::raft::history::{Checkpoint, Digest, Field};
 use crate::replicated::capture::Capture;
-use crate::replicated::{StateMachine, executable};
+use crate::replicated::executable;
+use crate::replicated::state::{State, StateType};
 use crate::runtime::clock::now;
 use crate::types::id::Id;
 
@@ -31,7 +32,7 @@ pub(super) enum Effort {
     Against(Checkpoint),
 }
 
-impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
+impl<I: Id + Send + Sync + 'static> Machine<I> {
     /// Begins the digest of the state after the entry at `index`. A snapshot that is due, or nearly, uses the same encoded state.
     pub(super) async fn compare(&mut self, index: u64) -> Result<(), String> {
         let is_due = self.report_batch(self.applied.index()).await?;
@@ -59,16 +60,16 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         };
         let stored = self.stored.shared().read().await;
         if is_wanted && matches!(effort, Effort::Quick(_)) {
-            let (made, awaited) = oneshot::channel();
+            let ((made, awaited), of) = (oneshot::channel(), self.state_type);
             self.snapshots.begin(&stored, move |specimen| {
                 // The node may have ended.
-                let _ = made.send(caught(|| digest::<T>(index, specimen, effort)));
+                let _ = made.send(caught(|| digest(of, index, specimen, effort)));
             });
             let failed = |_| Err("it cannot be encoded for a snapshot".to_owned());
             self.digests
                 .add(async move { awaited.await.unwrap_or_else(failed) });
         } else {
-            let capture = capture(index, &stored.state, effort);
+            let capture = capture(index, &*stored.state, effort);
             self.digests.add(async { capture.finish().await.result });
         }
         Ok(())
@@ -76,25 +77,27 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
 }
 
 /// Begins the digest of the state after the entry at `index`.
-pub(super) fn capture<T: StateMachine>(index: u64, state: &T, effort: Effort) -> Capture<Digest> {
+pub(super) fn capture(index: u64, state: &dyn State, effort: Effort) -> Capture<Digest> {
+    let of = state.state_type();
     Capture::new(state, Specimen::new, move |it| {
-        digest::<T>(index, &it, effort)
+        digest(of, index, &it, effort)
     })
 }
 
-fn digest<T: StateMachine>(
+fn digest(
+    of: &StateType,
     index: u64,
     specimen: &Specimen,
     effort: Effort,
 ) -> Result<Digest, String> {
     let (fields, has_fingerprint) = match effort {
-        Effort::Quick(may_abridge) => (quick_fields::<T>(specimen, &may_abridge)?, false),
-        Effort::Thorough => (specimen.fields::<T>(Some(&|_| true)), true),
+        Effort::Quick(may_abridge) => (quick_fields(of, specimen, &may_abridge)?, false),
+        Effort::Thorough => (specimen.fields(of.decoder, Some(&|_| true)), true),
         Effort::Against(it) if it.complete == specimen.complete()? => (Vec::new(), false),
         Effort::Against(it) if it.fields.is_empty() => (Vec::new(), true),
         Effort::Against(it) => {
             let is_new = |path| it.fields.get(path as u32).is_none();
-            (specimen.fields::<T>(Some(&is_new)), false)
+            (specimen.fields(of.decoder, Some(&is_new)), false)
         }
     };
     let shorten = |it: &FieldHash| Field {
@@ -108,22 +111,23 @@ fn digest<T: StateMachine>(
         index,
         complete: specimen.complete()?,
         fingerprint: has_fingerprint
-            .then(|| specimen.fingerprint::<T>())
+            .then(|| specimen.fingerprint(of.decoder))
             .transpose()?,
         fields: fields.iter().map(shorten).collect(),
-        executable: executable::id::<T>(),
+        executable: executable::id(of),
     })
 }
 
 /// A field that may hold its default can be removed without a refusal, so a counter must not look like one. The initial state settles
 /// that for the fields that it has. A field of records that is short, not empty and the same in all of them is tested in a few records.
-fn quick_fields<T: StateMachine>(
+fn quick_fields(
+    of: &StateType,
     specimen: &Specimen,
     may_abridge: &AtomicBool,
 ) -> Result<Vec<FieldHash>, String> {
-    let initial = Specimen::new(&T::default())?.fields::<T>(None);
+    let initial = Specimen::new(&*(of.default)())?.fields(of.decoder, None);
     let initial: BTreeMap<_, _> = initial.iter().map(|it| (it.path, it.hash)).collect();
-    let (mut fields, mut open) = (specimen.fields::<T>(None), BTreeMap::new());
+    let (mut fields, mut open) = (specimen.fields(of.decoder, None), BTreeMap::new());
     for field in fields.iter_mut().filter(|it| it.is_default.is_none()) {
         match initial.get(&field.path) {
             Some(hash) if *hash == field.hash => {}
@@ -131,13 +135,13 @@ fn quick_fields<T: StateMachine>(
             None => drop(open.insert(field.path, field)),
         }
     }
-    let short = (!open.is_empty()).then(|| abridge::<T>(specimen, may_abridge));
+    let short = (!open.is_empty()).then(|| abridge(of.decoder, specimen, may_abridge));
     // An untested field could be dropped with its data, so the whole state settles any that the copy lacks.
     for specimen in short.flatten().iter().chain([specimen]) {
         if open.is_empty() {
             break;
         }
-        for tested in specimen.fields::<T>(Some(&|path| open.contains_key(&path))) {
+        for tested in specimen.fields(of.decoder, Some(&|path| open.contains_key(&path))) {
             if let Some(field) = open.remove(&tested.path) {
                 field.is_default = tested.is_default;
             }
@@ -147,11 +151,15 @@ fn quick_fields<T: StateMachine>(
 }
 
 /// A `Deserialize` that follows references between records may panic if some are missing. That must neither recur nor end the process.
-fn abridge<T: StateMachine>(specimen: &Specimen, may_abridge: &AtomicBool) -> Option<Specimen> {
+fn abridge(
+    decoder: Decoder<'_>,
+    specimen: &Specimen,
+    may_abridge: &AtomicBool,
+) -> Option<Specimen> {
     if cfg!(panic = "abort") || !may_abridge.load(Relaxed) {
         return None;
     }
-    specimen.abridged::<T>().unwrap_or_else(|_| {
+    specimen.abridged(decoder).unwrap_or_else(|_| {
         may_abridge.store(false, Relaxed);
         tracing::info!(
             "the state cannot be decoded with only some of its records, so each digest decodes the whole state to test a field"
@@ -168,8 +176,6 @@ pub(super) struct Digests<I> {
     running: Vec<(Request, Task<Result<Digest, String>>)>,
     /// The digest that began last. A node keeps only one digest, so an older one that ends later must not replace it.
     newest: Request,
-    /// The types have changed since release 0.2 stored its checkpoint. After a rollback, it can check only a thorough one.
-    pub(super) is_always_thorough: bool,
     may_abridge: Arc<AtomicBool>,
     lines: LineBudget,
 }
@@ -180,14 +186,13 @@ impl<I: Id> Digests<I> {
             client,
             running: Vec::new(),
             newest: (0, false),
-            is_always_thorough: false,
             may_abridge: Arc::new(true.into()),
             lines: LineBudget::default(),
         }
     }
 
     pub(super) fn effort(&self, is_thorough: bool) -> Effort {
-        match is_thorough || self.is_always_thorough {
+        match is_thorough {
             true => Effort::Thorough,
             false => Effort::Quick(Arc::clone(&self.may_abridge)),
         }
@@ -195,7 +200,7 @@ impl<I: Id> Digests<I> {
 
     /// Returns the effort for the digest after the entry at `index`, if that digest is to be [added](Self::add).
     fn admit(&mut self, index: u64) -> Option<Effort> {
-        let is_thorough = self.is_always_thorough || self.client.wants_thorough_digest();
+        let is_thorough = self.client.wants_thorough_digest();
         if (self.running.iter()).any(|(it, _)| it.0 == index && it.1 >= is_thorough) {
             return None;
         }

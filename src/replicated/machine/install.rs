@@ -2,12 +2,11 @@
 
 use super::Machine;
 use crate::raft::SnapshotPart;
-use crate::replicated::StateMachine;
 use crate::replicated::capture::Discarded;
 use crate::replicated::stored::Stored;
 use crate::types::id::Id;
 
-impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
+impl<I: Id + Send + Sync + 'static> Machine<I> {
     /// The state has the entries up to `applied`. The stream is already further if this is the last part.
     pub(super) async fn receive(
         &mut self,
@@ -26,7 +25,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         }
         let (snapshot, position) = (std::mem::take(&mut self.incoming), part.snapshot.position);
         let may_drop = |loss: &str| self.acceptance.check_loss(position.index, &snapshot, loss);
-        let restored = Stored::decode_dropping(&snapshot, position, may_drop);
+        let restored = Stored::decode_dropping(self.state_type, &snapshot, position, may_drop);
         let restored =
             restored.map_err(|it| format!("snapshot at entry {}: {it}", position.index))?;
         let was_large = self.snapshots.is_large();

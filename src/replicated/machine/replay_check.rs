@@ -8,7 +8,6 @@ use crate::raft::history::{Checkpoint, Digest, Mismatch};
 use crate::replica::config::invalid_setting;
 use crate::replica::config::parse::entries;
 use crate::replica::{ReplicaConfig, ReplicaError};
-use crate::replicated::StateMachine;
 use crate::replicated::stored::undecodable;
 use crate::types::id::Id;
 
@@ -16,7 +15,7 @@ const FIELD: &str = "accept_mismatch";
 
 const NONDETERMINISM: &str = "`apply` is not deterministic, as when it reads the clock or a setting, or sums floats in the order of a hash map";
 
-impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
+impl<I: Id + Send + Sync + 'static> Machine<I> {
     /// Fails if the entry at `applied` is that of the checkpoint, and the state is another one. It can leave the state locked.
     pub(super) async fn check_replay(&mut self, applied: u64) -> Result<(), String> {
         let due = self.check.take_if(|it| it.checkpoint.index <= applied);
@@ -26,10 +25,8 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         };
         let stored = self.stored.acquire().await;
         let effort = Effort::Against(Arc::clone(&check.checkpoint));
-        let capture = digests::capture(check.checkpoint.index, &stored.state, effort);
+        let capture = digests::capture(check.checkpoint.index, &*stored.state, effort);
         let found = capture.finish().await;
-        self.digests.is_always_thorough = check.checkpoint.executable == 0
-            && (found.result.as_ref()).is_ok_and(|it| it.complete != check.checkpoint.complete);
         check
             .judge(found.result)
             .inspect_err(|_| stored.is_broken = true)

@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::{Machine, Task};
-use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::rate_limit::LineBudget;
 use crate::encoding::document::Specimen;
 use crate::leadership::Leadership;
 use crate::raft::{Client, Entry};
-use crate::replicated::StateMachine;
 use crate::replicated::capture::Finished;
 use crate::replicated::stored::{Stored, unstorable};
 use crate::runtime::clock::{Alarm, now, seed};
@@ -56,7 +55,7 @@ fn earliest(len: usize, due: usize) -> usize {
     interval(len, 0).max(due - due / 8)
 }
 
-impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
+impl<I: Id + Send + Sync + 'static> Machine<I> {
     /// Begins a snapshot, unless that would delay the last writes and the handover of a stopping node. The first one is needed anyway.
     pub(super) async fn take_snapshot(&mut self) {
         if self.snapshots.stored_index > 0 && self.is_stopping() {
@@ -165,11 +164,7 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
     }
 
     /// Waits until a snapshot has the entry at `index`, and takes one if necessary.
-    pub(super) async fn cover<T: StateMachine>(
-        &mut self,
-        index: u64,
-        stored: &Stored<T>,
-    ) -> Result<(), String> {
+    pub(super) async fn cover(&mut self, index: u64, stored: &Stored) -> Result<(), String> {
         self.finish().await;
         if self.stored_index < index {
             self.begin(stored, |_| {});
@@ -192,9 +187,9 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
     }
 
     /// `inspect` gets the encoded state before it is checked.
-    pub(super) fn begin<T: StateMachine>(
+    pub(super) fn begin(
         &mut self,
-        stored: &Stored<T>,
+        stored: &Stored,
         inspect: impl FnOnce(&Specimen) + Send + 'static,
     ) {
         let (began, index, client) = (now(), stored.position.index, self.client.clone());

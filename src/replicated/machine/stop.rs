@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use super::{Machine, digests};
 use crate::raft::SaveRequest;
-use crate::replicated::StateMachine;
 use crate::types::id::Id;
 
-impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
+impl<I: Id + Send + Sync + 'static> Machine<I> {
     /// Protects the commands that a stopped node has applied against a changed `apply`.
     pub(super) async fn save(&mut self, request: SaveRequest) {
         request.is_taken.raise();
@@ -21,7 +20,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         } else {
             let stored = self.stored.shared().read().await;
             let effort = self.digests.effort(false);
-            let capture = digests::capture(stored.position.index, &stored.state, effort);
+            let capture = digests::capture(stored.position.index, &*stored.state, effort);
             drop(stored);
             capture.finish().await.result.map(|it| Some(Arc::new(it)))
         };

@@ -21,7 +21,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 
 use self::link::Link;
-use crate::replicated::handle::{DEFAULT_TIMEOUT, MAX_TIMEOUT};
+use crate::replicated::untyped::{DEFAULT_TIMEOUT, MAX_TIMEOUT};
 use crate::replicated::{ReplicatedHandle, RequestError, StateMachine};
 use crate::types::id::NodeId;
 
@@ -58,7 +58,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// address and a random secret in its data directory, for its own user. A single node with a fixed port needs a secret or certificates.
 /// With [the clients' secret](Self::for_clients), only the status is available.
 ///
-/// Nodes of streamraft 0.2.0 and earlier serve no operators, and count as silent. An `Admin` keeps no connections and spawns no tasks.
+/// An `Admin` keeps no connections and spawns no tasks.
 #[derive(Clone)]
 pub struct Admin {
     service: Arc<str>,
@@ -190,7 +190,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// Fails if no node answers, or if the handle does not belong to a [`Replicated`](crate::replicated::Replicated).
     pub async fn status(&self) -> Result<ClusterStatus, RequestError> {
         let invalid = || RequestError::Invalid(NOT_REPLICATED.to_owned());
-        self.admin.as_ref().ok_or_else(invalid)?.status().await
+        self.node.admin.as_ref().ok_or_else(invalid)?.status().await
     }
 
     /// Moves the leadership, as [`Admin::transfer`] does. It works on any node. Do not await it in the leader's job, because the transfer
@@ -200,7 +200,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// Fails like [`Admin::transfer`], or if the handle does not belong to a [`Replicated`](crate::replicated::Replicated).
     pub async fn transfer(&self, to: Option<&str>) -> Result<NodeId, TransferError> {
         let refused = || TransferError::Refused(NOT_REPLICATED.to_owned());
-        let admin = self.admin.as_ref().ok_or_else(refused)?;
-        admin.with_timeout(self.timeout).transfer(to).await
+        let admin = self.node.admin.as_ref().ok_or_else(refused)?;
+        admin.with_timeout(self.node.timeout).transfer(to).await
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::call::{Call, Shared};
 use super::{MAX_WATCHED_QUERY, RemoteClient, Request, Tag, WATCH_WAIT, check_len};
-use crate::replicated::handle::{timed_out, was_parked};
+use crate::replicated::untyped::{timed_out, was_parked};
 use crate::replicated::{Queryable, RequestError, answer, document};
 
 /// The pause after an error, so that a consumer that only logs errors does not spin.

@@ -21,7 +21,7 @@ use super::connections::{Idle, Limits, Rank};
 use super::server::Server;
 use super::{IDLE_TIMEOUT, frame, send_frame};
 use crate::diagnostics::notices::Notices;
-use crate::replicated::{RequestError, StateMachine};
+use crate::replicated::RequestError;
 use crate::transport::{Acceptor, ClientSocket};
 
 /// How many connections are admitted before the open ones get their turn.
@@ -45,8 +45,8 @@ enum Event {
     Closed,
 }
 
-struct Listener<'a, T> {
-    server: &'a Server<T>,
+struct Listener<'a> {
+    server: &'a Server,
     limits: Limits,
     /// `None` after the node has stopped.
     acceptor: Option<Acceptor<'static, ClientSocket>>,
@@ -59,7 +59,7 @@ struct Listener<'a, T> {
     notices: Notices,
 }
 
-impl<T: StateMachine> Server<T> {
+impl Server {
     /// Serves clients until the node has stopped and their last requests are answered.
     pub(in crate::replicated) async fn run(
         mut self,
@@ -95,7 +95,7 @@ impl<T: StateMachine> Server<T> {
     }
 }
 
-impl<T: StateMachine> Listener<'_, T> {
+impl Listener<'_> {
     /// Ready when the node has stopped and all connections are closed.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let now = Instant::now();

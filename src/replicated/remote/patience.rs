@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::diagnostics::notices::CALM_PERIOD;
+use crate::diagnostics::rate_limit::CALM_PERIOD;
 
 /// The longest silence of a node during a recent request.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::diagnostics::notices::CALM_PERIOD;
+use crate::diagnostics::rate_limit::CALM_PERIOD;
 use crate::raft::LeaderFinder;
 use crate::types::id::NodeId;
 

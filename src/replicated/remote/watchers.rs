@@ -20,8 +20,8 @@ use super::reply_budget::{NO_ROOM, ReplyBudget, Room};
 use super::server::QueryFn;
 use super::{KEEPALIVE_INTERVAL, MAX_RESPONSE, MAX_WATCHED_QUERY, Tag, WATCH_WAIT, check_len};
 use crate::diagnostics::notices::Notices;
-use crate::replicated::handle::StateGuard;
-use crate::replicated::{ReplicatedHandle, RequestError, StateMachine};
+use crate::replicated::RequestError;
+use crate::replicated::untyped::{StateGuard, UntypedHandle};
 use crate::runtime::clock::now;
 
 /// After this long, the loop releases the state before it runs a further query, so that a write waits for few of them.
@@ -50,9 +50,9 @@ pub(super) struct Watchers {
 }
 
 /// The parts of the server that the loop uses.
-pub(super) struct Source<'a, T> {
-    pub(super) handle: &'a ReplicatedHandle<T>,
-    pub(super) queries: &'a OnceLock<QueryFn<T>>,
+pub(super) struct Source<'a> {
+    pub(super) handle: &'a UntypedHandle,
+    pub(super) queries: &'a OnceLock<QueryFn>,
     pub(super) threads: &'a QueryThreads,
     pub(super) budget: &'a Arc<ReplyBudget>,
 }
@@ -79,9 +79,9 @@ impl Watchers {
     }
 
     /// Waits for a reply whose tag is not `seen`. `None`: there was none within [`WATCH_WAIT`].
-    pub(super) async fn poll<T: StateMachine>(
+    pub(super) async fn poll(
         &self,
-        handle: &ReplicatedHandle<T>,
+        handle: &UntypedHandle,
         query: Bytes,
         seen: Option<Tag>,
         sends_keepalives: &AtomicBool,
@@ -133,11 +133,7 @@ impl Watchers {
     }
 
     /// Runs the watched queries until the state machine has ended. If the future is dropped, all polls fail at once.
-    pub(super) async fn run<T: StateMachine>(
-        &self,
-        mut queue: mpsc::Receiver<Watcher>,
-        source: Source<'_, T>,
-    ) {
+    pub(super) async fn run(&self, mut queue: mpsc::Receiver<Watcher>, source: Source<'_>) {
         let mut changed = source.handle.shared.changed.clone();
         let (mut feeds, mut notices) = (Feeds::default(), Notices::<()>::default());
         let (mut swept_at, mut paid_until) = (Instant::now(), Instant::now());
@@ -173,11 +169,11 @@ impl Watchers {
     }
 
     /// Takes in the new polls, and runs some of the due queries. Returns for how long those have locked the state.
-    async fn run_slice<T: StateMachine>(
+    async fn run_slice(
         &self,
         feeds: &mut Feeds,
         arrivals: Vec<Watcher>,
-        source: &Source<'_, T>,
+        source: &Source<'_>,
     ) -> Duration {
         let (handle, turn) = (source.handle, source.threads.turn().await);
         let stored = handle.lock_state(handle.deadline()).await;
@@ -207,16 +203,16 @@ impl Watchers {
 }
 
 /// Runs `first`, and further due queries for one [`SLICE`]. Returns for how long they have locked the state.
-fn run_queries<T>(
+fn run_queries(
     feeds: &mut Feeds,
     first: Bytes,
-    stored: StateGuard<T>,
-    answer: QueryFn<T>,
+    stored: StateGuard,
+    answer: QueryFn,
     budget: &ReplyBudget,
 ) -> Duration {
     let (began, mut next, mut deliveries) = (now(), Some(first), Vec::new());
     while let Some(query) = next {
-        let reply = catch_unwind(AssertUnwindSafe(|| answer(&stored.state, &query)));
+        let reply = catch_unwind(AssertUnwindSafe(|| answer(&*stored.state, &query)));
         let reply = reply.unwrap_or_else(|_| Err("the query panicked".to_owned()));
         let reply = reply.map_err(RequestError::Invalid);
         let reply = reply.and_then(|it| check_len("reply", it, MAX_RESPONSE));

@@ -17,7 +17,7 @@ mod encoding {
 
 use std::collections::{BTreeMap, HashSet};
 
-use encoding::document::{Draft, Specimen, decode, from_bytes, strict_digest, to_bytes};
+use encoding::document::{Decoder, Draft, Specimen, decode, from_bytes, strict_digest, to_bytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -81,10 +81,10 @@ fn check<T: Serialize + DeserializeOwned + 'static>(data: &[u8]) {
     assert_eq!(to_bytes(&value).ok(), rmp_serde::to_vec_named(&value).ok());
     let draft = Draft::new(&value).unwrap();
     let specimen = Specimen::new(&value).unwrap();
-    specimen.fingerprint::<T>().unwrap();
-    specimen.fields::<T>(Some(&|_| true));
-    let _ = specimen.abridged::<T>();
-    match draft.finish::<T>() {
+    specimen.fingerprint(Decoder::of::<T>()).unwrap();
+    specimen.fields(Decoder::of::<T>(), Some(&|_| true));
+    let _ = specimen.abridged(Decoder::of::<T>());
+    match draft.finish(Decoder::of::<T>(), std::any::TypeId::of::<T>()) {
         Ok(document) => {
             let again = decode::<T>(&document).unwrap();
             assert_eq!(strict_digest(&again), strict_digest(&value));

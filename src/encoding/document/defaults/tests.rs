@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::encoding::digest::{digest, pair};
 use crate::encoding::document::tests::{Stored, fingerprint, read, types};
-use crate::encoding::document::{Specimen, encode};
+use crate::encoding::document::{Decoder, Specimen, encode};
 use values::Any;
 use values::source::Source;
 
@@ -240,7 +240,8 @@ fn digests_are_those_of_earlier_releases_whatever_was_learned() {
     let of_type = |position| {
         (0..6).fold(0, |sum, seed| {
             let value = Any::one(seed, position).1;
-            let fingerprint = Specimen::new(&value).and_then(|it| it.fingerprint::<Any>());
+            let fingerprint =
+                Specimen::new(&value).and_then(|it| it.fingerprint(Decoder::of::<Any>()));
             let _ = encode(&value);
             pair(sum, pair(digest(&value), fingerprint.unwrap_or_default()))
         })
@@ -279,15 +280,17 @@ const PINNED_FIELDS: [u64; Any::TYPES] = [
 
 #[test]
 fn the_hashes_of_fields_stay_as_they_are_also_in_the_pass_of_a_snapshot() {
-    for new in [Specimen::new::<Any>, Specimen::storable] {
+    for new in [Specimen::new, Specimen::storable] {
         let of_type = |position| {
             (0..6).fold(0, |sum, seed| {
                 let value = Any::one(seed, position).1;
                 let Ok(specimen) = new(&value) else {
                     return sum;
                 };
-                let (complete, fields) =
-                    (specimen.complete().unwrap(), specimen.fields::<Any>(None));
+                let (complete, fields) = (
+                    specimen.complete().unwrap(),
+                    specimen.fields(Decoder::of::<Any>(), None),
+                );
                 assert_eq!(specimen.complete(), Ok(complete), "both walks agree");
                 let parts = fields.iter().flat_map(|it| {
                     let is_default = it.is_default.map_or(2, u64::from);

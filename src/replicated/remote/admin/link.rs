@@ -12,9 +12,9 @@ use super::settings::dialer;
 use super::{Report, contact};
 use crate::replicated::RequestError;
 use crate::replicated::control::ControlHandle;
-use crate::replicated::handle::MAX_TIMEOUT;
 use crate::replicated::remote::patience::Patience;
 use crate::replicated::remote::{MAX_REQUEST, Request, Response, frame, receive, send};
+use crate::replicated::untyped::MAX_TIMEOUT;
 use crate::transport::{ClientSecret, ClientSocket, DialError, Mesh, OperatorDialer};
 use crate::types::id::NodeId;
 

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::backup::Announcement;
 use super::link::Link;
 use crate::leadership::Leadership;
+use crate::replicated::RequestError;
 use crate::replicated::backend::Task;
 use crate::replicated::backup::{Backup, Freshness};
 use crate::replicated::control::ControlHandle;
@@ -24,7 +25,7 @@ use crate::replicated::remote::{
     KEEPALIVE_INTERVAL, Request, Response, SEND_TIMEOUT, decode_request, frame, receive, send,
     send_frame,
 };
-use crate::replicated::{ReplicatedHandle, RequestError, StateMachine};
+use crate::replicated::untyped::UntypedHandle;
 use crate::runtime::blocking;
 use crate::transport::ClientSocket;
 use crate::types::id::NodeId;
@@ -42,8 +43,8 @@ pub(in crate::replicated) struct OperatorServer {
 }
 
 impl OperatorServer {
-    pub(in crate::replicated) fn new<T: StateMachine>(
-        handle: ReplicatedHandle<T>,
+    pub(in crate::replicated) fn new(
+        handle: UntypedHandle,
         control: ControlHandle,
         (id, leadership): (NodeId, Leadership),
     ) -> Self {
@@ -91,8 +92,8 @@ impl OperatorServer {
     }
 }
 
-struct Node<T> {
-    handle: ReplicatedHandle<T>,
+struct Node {
+    handle: UntypedHandle,
     control: ControlHandle,
     id: NodeId,
     leadership: Leadership,
@@ -103,7 +104,7 @@ struct Node<T> {
 /// The content of a response, and the backup that follows it.
 type Reply<'a> = (Bytes, Option<(Backup, SemaphorePermit<'a>)>);
 
-impl<T: StateMachine> Node<T> {
+impl Node {
     async fn serve(&self, mut socket: ClientSocket) -> io::Result<()> {
         let mut patience = Patience::new(SEND_TIMEOUT, Some(Instant::now() + SEND_TIMEOUT));
         let len = patience.wait(socket.read_u32()).await??;
@@ -171,8 +172,8 @@ impl<T: StateMachine> Node<T> {
 }
 
 /// The content of the response to a client's [`Request::Status`].
-pub(in crate::replicated) async fn own_report<T>(
-    handle: &ReplicatedHandle<T>,
+pub(in crate::replicated) async fn own_report(
+    handle: &UntypedHandle,
 ) -> Result<Bytes, RequestError> {
     let mut links = handle.admin.iter().flat_map(|it| it.links.iter());
     let control = links.find_map(|link| match link {

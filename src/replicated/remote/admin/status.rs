@@ -8,7 +8,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Answer, failures, reports};
-use crate::transport::OperatorDialer;
 use crate::types::id::NodeId;
 use crate::types::membership::Membership;
 
@@ -231,17 +230,11 @@ impl ClusterStatus {
                 position: report.and_then(|it| it.position.clone()),
             }
         };
-        // Such a node runs, and may well have its disk.
-        let is_old = |(_, it): &Answer<'_>| {
-            it.as_ref()
-                .is_err_and(|it| it == OperatorDialer::NOT_SERVED)
-        };
-        let has_old_node = answers.iter().any(is_old);
         Self {
             leader: leader.cloned(),
             rules: cluster.reports.iter().map(|it| it.rules).max().unwrap_or(1),
             members: ids.into_iter().map(member).collect(),
-            recover_from: (cluster.recover_from()).filter(|_| leader.is_none() && !has_old_node),
+            recover_from: (cluster.recover_from()).filter(|_| leader.is_none()),
         }
     }
 }

@@ -1,0 +1,73 @@
+//! A [`StateMachine`] behind a trait object, so that the machine, the handle and the servers are compiled once for all types of state.
+
+use std::any::{Any, TypeId};
+
+use super::{StateMachine, answer};
+use crate::encoding::document::{self, Decoder, Value};
+
+/// The state of any [`StateMachine`].
+pub(super) trait State: Any + Value + Send + Sync {
+    fn state_type(&self) -> &'static StateType;
+
+    /// Decodes and applies a command, and returns the encoded answer. Fails if the command cannot be decoded.
+    fn apply_encoded(&mut self, command: &[u8], rules: u32) -> Result<Vec<u8>, String>;
+
+    /// See [`StateMachine::cheap_copy`].
+    fn boxed_copy(&self) -> Option<Box<dyn State>>;
+}
+
+impl<T: StateMachine> State for T {
+    fn state_type(&self) -> &'static StateType {
+        StateType::of::<T>()
+    }
+
+    fn apply_encoded(&mut self, command: &[u8], rules: u32) -> Result<Vec<u8>, String> {
+        let command = document::decode(command)?;
+        Ok(answer::encode(&self.apply(command, rules)))
+    }
+
+    fn boxed_copy(&self) -> Option<Box<dyn State>> {
+        Some(Box::new(self.cheap_copy()?))
+    }
+}
+
+impl dyn State {
+    /// A node and its handles get their type together, so they never see `None`.
+    pub(super) fn downcast<T: 'static>(&self) -> Option<&T> {
+        <dyn Any>::downcast_ref(self)
+    }
+}
+
+/// A state, and the names of the fields with data that its type has dropped.
+type Decoded = Result<(Box<dyn State>, Vec<String>), String>;
+
+/// What a [`StateMachine`] can do without a value.
+pub(super) struct StateType {
+    pub(super) id: TypeId,
+    pub(super) rules: u32,
+    pub(super) decoder: Decoder<'static>,
+    pub(super) default: fn() -> Box<dyn State>,
+    pub(super) decode: fn(&[u8]) -> Decoded,
+    /// Fails if a command cannot be decoded.
+    pub(super) check_command: fn(&[u8]) -> Result<(), String>,
+}
+
+impl StateType {
+    pub(super) fn of<T: StateMachine>() -> &'static Self {
+        &const {
+            Self {
+                id: TypeId::of::<T>(),
+                rules: T::RULES,
+                decoder: Decoder::of::<T>(),
+                default: || Box::new(T::default()),
+                decode: |bytes| {
+                    let (state, lost) = document::decode_lossy::<T>(bytes, usize::MAX)?;
+                    Ok((Box::new(state), lost))
+                },
+                check_command: |it| {
+                    document::caught(|| document::decode::<T::Command>(it).map(drop))
+                },
+            }
+        }
+    }
+}

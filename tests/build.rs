@@ -9,7 +9,7 @@ use std::thread::available_parallelism;
 const VARIABLE: &str = "RUST_TEST_THREADS";
 const MIN_THREADS: usize = 8;
 
-fn main() {
+pub(crate) fn main() {
     println!("cargo::rerun-if-env-changed={VARIABLE}");
     let is_small = available_parallelism().is_ok_and(|cores| cores.get() < MIN_THREADS);
     if is_small && env::var_os(VARIABLE).is_none() {

@@ -82,9 +82,16 @@ part_past() {
   with_seeds 150 5000 run --test transport -- past::$pasts --include-ignored --nocapture
 }
 
+run_both_levels() { # OPTION ..
+  local second=()
+  mapfile -t second < <(tests/second-level "$@")
+  tests/run "$@"
+  tests/run "$@" -- --ignored --exact "${second[@]}"
+}
+
 # A compiler bug has once kept replicas from leading, but only with optimization. The cores are generic, so the test program compiles them.
 part optimized release 'whole services, compiled as for production' "${library[@]}" tests/services
-part_optimized() { STREAMRAFT_SEED=0 STREAMRAFT_SEEDS=6 tests/run --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
+part_optimized() { STREAMRAFT_SEED=0 STREAMRAFT_SEEDS=6 run_both_levels --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
 
 part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/encoding*' 'src/raft*' 'src/replicated*' tests/log 'tests/services/replicated*'
 part_logs() {
@@ -127,8 +134,9 @@ part seeds shared 'all other randomized tests, with more seeds'
 part_seeds() {
   STREAMRAFT_SEEDS=6 if_full --lib -- store::disk::tests
   if is full; then
-    STREAMRAFT_SEEDS=200 run --test election
-    STREAMRAFT_SEEDS=40 run --test log
+    STREAMRAFT_SEEDS=200 run_both_levels --release --test election
+    STREAMRAFT_SEEDS=40 run_both_levels --release --test log
+    STREAMRAFT_SEEDS=40 run --test types
   fi
   with_seeds 100 10000 run --test log -- properties::
   with_seeds 100 10000 run --test transport -- procedures::removed_nodes
@@ -156,7 +164,7 @@ part_mutants() {
 
 part day release 'routine operations on kv while clients write' "${library[@]}" examples/kv tests/programs/kv/day
 part_day() {
-  cargo build --quiet --example kv
+  cargo build --quiet --features heavy --example kv
   may_skip tests/programs/kv/day "$target/debug/examples/kv"
 }
 

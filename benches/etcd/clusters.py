@@ -271,7 +271,7 @@ def build(name, *what, folder=ROOT):
 
 
 def build_example(name):
-    return build(name, "--example", name)
+    return build(name, "--features", "heavy", "--example", name)
 
 
 def find_etcd(folder, program="etcd", package="etcd-server"):

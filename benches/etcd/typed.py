@@ -54,7 +54,7 @@ USERS_PER_MEGABYTE = 4_500  # as MessagePack, with their keys
 KINDS = {"plain": "typed", "copy": "typed with `cheap_copy`", "nested": "typed with nested maps"}
 ALLOCATORS = {"system": "", "jemalloc": "jemalloc: "}  # with the prefixes of their rows
 BASELINE = "baseline: "
-TARGETS = ["--package=streamraft-benches", "--package=example-kv", "--example=typed_node", "--example=kv_bench"]
+TARGETS = ["--package=streamraft-benches", "--package=example-kv", "--features=example-kv/heavy", "--example=typed_node", "--example=kv_bench"]
 RATIOS = [*(("HTTP, writes", f"etcd, {api}, writes") for api in ("gRPC", "gRPC, shared", "HTTP")), ("HTTP, reads", "etcd, gRPC, reads")]
 
 Figures = dict[str, float]

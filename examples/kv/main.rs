@@ -1,7 +1,7 @@
 //! A replicated, durable key-value store with an HTTP interface: a template for your own service.
 //!
 //! ```text
-//! cargo run --example kv
+//! cargo run --features heavy --example kv
 //! ```
 //!
 //! This starts three nodes as processes, while clients write and read. It kills each node in turn, and then all at once. At the
@@ -9,17 +9,17 @@
 //!
 //! ```text
 //! mkdir -p /tmp/kv/1 /tmp/kv/2 /tmp/kv/3
-//! cargo run --example kv -- serve --id 1 --listen 127.0.0.1:7101 --http 127.0.0.1:8101 --data /tmp/kv/1 --peer 2=127.0.0.1:7102,127.0.0.1:8102 --peer 3=127.0.0.1:7103,127.0.0.1:8103
-//! cargo run --example kv -- serve --id 2 --listen 127.0.0.1:7102 --http 127.0.0.1:8102 --data /tmp/kv/2 --peer 1=127.0.0.1:7101,127.0.0.1:8101 --peer 3=127.0.0.1:7103,127.0.0.1:8103
-//! cargo run --example kv -- serve --id 3 --listen 127.0.0.1:7103 --http 127.0.0.1:8103 --data /tmp/kv/3 --peer 1=127.0.0.1:7101,127.0.0.1:8101 --peer 2=127.0.0.1:7102,127.0.0.1:8102
+//! cargo run --features heavy --example kv -- serve --id 1 --listen 127.0.0.1:7101 --http 127.0.0.1:8101 --data /tmp/kv/1 --peer 2=127.0.0.1:7102,127.0.0.1:8102 --peer 3=127.0.0.1:7103,127.0.0.1:8103
+//! cargo run --features heavy --example kv -- serve --id 2 --listen 127.0.0.1:7102 --http 127.0.0.1:8102 --data /tmp/kv/2 --peer 1=127.0.0.1:7101,127.0.0.1:8101 --peer 3=127.0.0.1:7103,127.0.0.1:8103
+//! cargo run --features heavy --example kv -- serve --id 3 --listen 127.0.0.1:7103 --http 127.0.0.1:8103 --data /tmp/kv/3 --peer 1=127.0.0.1:7101,127.0.0.1:8101 --peer 2=127.0.0.1:7102,127.0.0.1:8102
 //! ```
 //!
 //! In a fourth terminal, write and read while you kill and restart the nodes:
 //!
 //! ```text
-//! cargo run --example kv -- put greeting hello
-//! cargo run --example kv -- get greeting
-//! cargo run --example kv -- status
+//! cargo run --features heavy --example kv -- put greeting hello
+//! cargo run --features heavy --example kv -- get greeting
+//! cargo run --features heavy --example kv -- status
 //! curl -L -X PUT 127.0.0.1:8102/kv/greeting -d 'hello again'
 //! ```
 //!

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! examples/nats/run                                             # installs the server if it is missing, starts and stops it
-//! cargo run --example nats -- --url nats://127.0.0.1:4222       # uses a running server
+//! cargo run --features heavy --example nats -- --url nats://127.0.0.1:4222       # uses a running server
 //! ```
 //!
 //! A message to `b` from `a` is published on `raft.orders.b.a`, and `b` subscribes to `raft.orders.b.*`.

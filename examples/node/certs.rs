@@ -1,8 +1,8 @@
 //! Creates a CA for a test cluster, and a certificate and a key for each of its nodes:
 //!
 //! ```text
-//! cargo run --example certs -- --out tls a b c
-//! cargo run --example node -- --tls tls --id a --listen 127.0.0.1:7001 --peer b=127.0.0.1:7002 --peer c=127.0.0.1:7003
+//! cargo run --features heavy --example certs -- --out tls a b c
+//! cargo run --features heavy --example node -- --tls tls --id a --listen 127.0.0.1:7001 --peer b=127.0.0.1:7002 --peer c=127.0.0.1:7003
 //! ```
 //!
 //! The first command writes `ca.pem`, and `ID.pem` and `ID.key` for each id. Only your user can read the keys. Each node needs
@@ -200,7 +200,7 @@ fn explain(ids: &BTreeSet<&NodeId>, args: &Args) -> Result<(), Failure> {
     for id in ids {
         writeln!(
             out,
-            "  cargo run --example node -- --tls {folder} --id {id} .."
+            "  cargo run --features heavy --example node -- --tls {folder} --id {id} .."
         )?;
     }
     Ok(())

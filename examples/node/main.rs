@@ -1,9 +1,9 @@
 //! Runs one node of a cluster. Start it once on each machine, or three times on this one:
 //!
 //! ```text
-//! cargo run --example node -- --id a --listen 127.0.0.1:7001 --peer b=127.0.0.1:7002 --peer c=127.0.0.1:7003
-//! cargo run --example node -- --id b --listen 127.0.0.1:7002 --peer a=127.0.0.1:7001 --peer c=127.0.0.1:7003
-//! cargo run --example node -- --id c --listen 127.0.0.1:7003 --peer a=127.0.0.1:7001 --peer b=127.0.0.1:7002
+//! cargo run --features heavy --example node -- --id a --listen 127.0.0.1:7001 --peer b=127.0.0.1:7002 --peer c=127.0.0.1:7003
+//! cargo run --features heavy --example node -- --id b --listen 127.0.0.1:7002 --peer a=127.0.0.1:7001 --peer c=127.0.0.1:7003
+//! cargo run --features heavy --example node -- --id c --listen 127.0.0.1:7003 --peer a=127.0.0.1:7001 --peer b=127.0.0.1:7002
 //! ```
 //!
 //! Standard output has one line for every change of the node's state, and one for each `state` command:

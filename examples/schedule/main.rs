@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! export ORDERS_REGISTER=file:/tmp/orders DATABASE="host=localhost user=postgres password=secret" PERIOD=10
-//! cargo run --example schedule
+//! cargo run --features heavy --example schedule
 //! ```
 
 use std::env;

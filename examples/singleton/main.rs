@@ -1,7 +1,7 @@
 //! A job that runs on one member at a time, and a file that refuses writes with an old fencing token.
 //!
 //! ```text
-//! cargo run --example singleton
+//! cargo run --features heavy --example singleton
 //! ```
 //!
 //! This starts three members as processes, kills one leader, and pauses another for longer than its lease. Then it checks the
@@ -12,10 +12,10 @@
 //!
 //! ```text
 //! mkdir votes
-//! cargo run --example singleton -- --id a --listen 127.0.0.1:7001 --peer b=127.0.0.1:7002 --peer c=127.0.0.1:7003 --data votes --file entries
-//! cargo run --example singleton -- --id b --listen 127.0.0.1:7002 --peer a=127.0.0.1:7001 --peer c=127.0.0.1:7003 --data votes --file entries
-//! cargo run --example singleton -- --id c --listen 127.0.0.1:7003 --peer a=127.0.0.1:7001 --peer b=127.0.0.1:7002 --data votes --file entries
-//! cargo run --example singleton -- --check entries
+//! cargo run --features heavy --example singleton -- --id a --listen 127.0.0.1:7001 --peer b=127.0.0.1:7002 --peer c=127.0.0.1:7003 --data votes --file entries
+//! cargo run --features heavy --example singleton -- --id b --listen 127.0.0.1:7002 --peer a=127.0.0.1:7001 --peer c=127.0.0.1:7003 --data votes --file entries
+//! cargo run --features heavy --example singleton -- --id c --listen 127.0.0.1:7003 --peer a=127.0.0.1:7001 --peer b=127.0.0.1:7002 --data votes --file entries
+//! cargo run --features heavy --example singleton -- --check entries
 //! ```
 //!
 //! Three parts keep the job on one member. Only the third one is safe in every case:

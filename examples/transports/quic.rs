@@ -1,4 +1,4 @@
-//! Three nodes over QUIC, authenticated by their certificates. Run it with `cargo run --example quic`.
+//! Three nodes over QUIC, authenticated by their certificates. Run it with `cargo run --features heavy --example quic`.
 //!
 //! - **Datagrams** carry the messages, because each message replaces the one before. A stream would send a lost heartbeat again,
 //!   and hold back newer ones meanwhile. If datagrams queue up, quinn drops the oldest. A message that is too long for a

@@ -1,5 +1,5 @@
 //! Three nodes over `WebSocket`s, which work through proxies and can share a port with a web service.
-//! `cargo run --example websocket`.
+//! `cargo run --features heavy --example websocket`.
 //!
 //! - Each peer has one connection, and each binary frame carries one message. The first frame is a `Hello` with the sender's id
 //!   and cluster. Nothing proves that id. So let the web server authenticate the request, or use TLS with client certificates.

@@ -10,11 +10,11 @@ use crate::{files, read, root};
 /// The cores, and the modules that they use.
 const PURE: [&str; 12] = [
     "diagnostics::drop_log",
-    "diagnostics::fault_log",
     "diagnostics::lease_log",
     "diagnostics::no_leader",
     "diagnostics::notices",
     "diagnostics::outage_log",
+    "diagnostics::rate_limit",
     "diagnostics::store_watch",
     "election",
     "raft::flow",

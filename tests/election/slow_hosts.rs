@@ -85,9 +85,9 @@ fn random_runs_move_the_work_off_a_degrading_host_with_a_peer_list() {
         Cluster::elections(1..=3 + seed % 2 * 2).config(move |it| adaptive(it).drain_timeout(drain))
     });
     check("witness", 12, |_| {
-        Cluster::witnessed(1..=2, 9).config(adaptive)
+        Cluster::witnessed(1..=2_u64, 9).config(adaptive)
     });
-    check("log", 12, |_| Cluster::logs(1..=3).config(adaptive));
+    check("log", 12, |_| Cluster::logs(1..=3_u64).config(adaptive));
 }
 
 #[test]
@@ -106,8 +106,8 @@ fn random_runs_move_the_work_off_a_degrading_host_with_a_register() {
 #[test]
 fn no_host_degrades_if_the_drain_would_outlast_its_stalls() {
     let faults = Faults::none().pauses().crashes().steps(1, 1);
-    let peers = Cluster::elections(1..=3).config(|it| adaptive(it).drain_timeout(LEASE * 40));
-    let replicas = Cluster::register_elections(1..=3, 9, |_| Settings {
+    let peers = Cluster::elections(1..=3_u64).config(|it| adaptive(it).drain_timeout(LEASE * 40));
+    let replicas = Cluster::register_elections(1..=3_u64, 9, |_| Settings {
         promise: LEASE,
         lifetime: LEASE * 32,
         drain_timeout: LEASE * 40,

@@ -227,7 +227,7 @@ fn stalls_that_are_two_minutes_apart_count_as_repeated() {
 
 #[test]
 fn a_leader_that_crashes_and_restarts_does_not_count_as_a_stall() {
-    let nodes = Cluster::elections(1..=3).config(durations);
+    let nodes = Cluster::elections(1..=3_u64).config(durations);
     let mut service = PeerList(nodes.build(0).unwrap(), vec![1, 2, 3]);
     service.run(5_000);
     let (leader, _) = service.await_lease();
@@ -274,7 +274,7 @@ fn only_a_successor_that_has_waited_for_an_extended_lease_says_so() {
         (0, power_loss, 0),
     ] {
         let (log, _guard) = listen(Level::WARN);
-        let nodes = Cluster::elections(1..=3).config(durations);
+        let nodes = Cluster::elections(1..=3_u64).config(durations);
         let mut service = PeerList(nodes.build(0).unwrap(), vec![1, 2, 3]);
         service.run(2_000);
         service.stall(Victim::Leader, stall);

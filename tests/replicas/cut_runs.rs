@@ -50,6 +50,7 @@ impl Work {
 
 /// The stop arrives during the fourth item.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_run_is_repeated_if_its_gate_has_ended_before_its_input() {
     use Work::{DropsGate, Sends, Waits};
     for (work, expected) in [(Sends(5), 2), (Waits, 2), (Sends(4), 1), (DropsGate, 1)] {
@@ -114,6 +115,7 @@ fn a_job_that_runs_once_has_no_status_if_its_gate_has_ended_before_its_input() {
 
 /// Each run takes 40 s. With the short period, the runs follow each other, and each one outlasts the last stall.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_stalling_leader_hands_over_between_two_runs() {
     for period in [3_600, 30] {
         Service::run(async |service| {
@@ -148,6 +150,7 @@ fn a_stalling_leader_hands_over_between_two_runs() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_stalling_leader_does_not_wait_for_a_run_that_its_successor_repeats() {
     Service::run(async |service| {
         let attempts = Rc::new(Cell::new(0));
@@ -221,6 +224,7 @@ fn the_times_in_which_no_replica_had_the_schedule_count_as_missed() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_schedule_with_a_clock_of_its_own_does_not_stall_another() {
     Service::run(async |service| {
         let runs = Rc::new(Cell::new(0));

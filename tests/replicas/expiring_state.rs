@@ -68,6 +68,7 @@ async fn expire(service: &mut Service, first_save: FirstSave) -> (usize, usize) 
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn used_states_are_saved_first_and_one_line_reports_the_others() {
     for (first_save, saves, losses) in [
         (FirstSave::Succeeds, USED, 0),

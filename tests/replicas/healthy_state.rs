@@ -37,6 +37,7 @@ fn start(service: &Service, saves: &Rc<Cell<u32>>) -> impl AsyncFn() -> bool + u
 
 /// With shares, the promise grows to at most 1 s, so a distant standby leaves less of each lease than the usual notice.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_leader_whose_lease_keeps_being_renewed_serves_every_request() {
     for (replicas, promise, latency) in [(1, 100, 0), (2, 100, 5), (2, 500, 330), (2, 1_000, 300)] {
         Service::run(async |service| {

@@ -25,6 +25,7 @@ async fn start(service: &Service, replicas: u64) {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_start_a_rolling_update_and_a_restart_of_all_replicas_cause_no_warning() {
     for replicas in [1, 2, 5] {
         Service::run(async |service| {
@@ -79,6 +80,7 @@ fn the_successor_of_a_crashed_leader_names_it_once() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_standby_that_crashes_during_an_outage_is_named_and_no_wrong_deadline_is_announced() {
     // The leader notices the outage either when it tries to remove the standby, or earlier at a renewal.
     for (fault, crashes_at, deadlines) in [
@@ -106,6 +108,7 @@ fn a_standby_that_crashes_during_an_outage_is_named_and_no_wrong_deadline_is_ann
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_deleted_or_emptied_value_is_reported_once() {
     let empty = Versioned {
         version: "empty".to_owned(),

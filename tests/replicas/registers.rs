@@ -2,13 +2,9 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::time::Duration;
 
-use futures::FutureExt;
 use streamraft::register::{self, Opened, Register};
-use support::PATIENCE;
 use support::folder::Folder;
-use tokio::time::timeout;
 
 #[tokio::test]
 async fn a_file_is_a_register() {
@@ -61,13 +57,20 @@ fn open(path: &Path) -> Opened {
     register::open(&format!("file:{}", path.display()), "orders").unwrap()
 }
 
-async fn soon<T>(work: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, work).await.expect("nothing blocks it")
-}
-
-/// The test does what a writer of commit 591148c does, and stands still after the comparison.
+/// The test takes the lock as a writer does on Windows, and stalls after the comparison.
+#[cfg(windows)]
 #[tokio::test]
-async fn a_frozen_writer_of_an_earlier_release_blocks_only_writes_and_the_error_says_so() {
+async fn a_frozen_writer_blocks_only_writes_and_the_error_says_so() {
+    use std::time::Duration;
+
+    use futures::FutureExt;
+    use tokio::time::timeout;
+
+    async fn soon<T>(work: impl Future<Output = T>) -> T {
+        let limited = timeout(support::PATIENCE, work);
+        limited.await.expect("nothing blocks it")
+    }
+
     let folder = Folder::new();
     let path = folder.join("orders");
     let file = open(&path);
@@ -92,8 +95,6 @@ async fn a_frozen_writer_of_an_earlier_release_blocks_only_writes_and_the_error_
     for part in ["orders.lock", "a paused replica", "terminate that process"] {
         assert!(error.contains(part), "{error}");
     }
-    // On Windows, a writer of this release takes the same lock.
-    assert_eq!(error.contains("an earlier release"), cfg!(unix), "{error}");
 
     std::fs::rename(temp, path).unwrap();
     // Wine reports an error although it unlocks the file. The writes below show that the lock is gone.

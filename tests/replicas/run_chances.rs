@@ -108,6 +108,7 @@ fn a_handover_uses_no_attempt_but_a_timeout_during_it_does() {
 
 /// A short outage ends before the lease does. After a long one, the same leader or its standby continues.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn an_outage_uses_no_attempt_and_starts_no_retry_before_it_is_over() {
     let once: fn(Schedule) -> Schedule = |it| it.max_attempts(1);
     for (policy, work, outage, loses_leader, expected) in [
@@ -195,8 +196,9 @@ fn a_clock_that_is_set_back_repeats_no_run() {
     });
 }
 
-/// Standbys without a schedule report no date, and neither do those of 0.2.0. One such standby could not overrule the leader anyway.
+/// Standbys without a schedule report no date. One such standby could not overrule the leader anyway.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_new_leader_waits_briefly_for_silent_standbys_and_skips_no_run_for_that() {
     for (standbys, is_delayed) in [(1, false), (2, true)] {
         Service::run(async |service| {
@@ -271,6 +273,7 @@ mod programs {
     }
 
     #[test]
+    #[ignore = "second level: `tests/long` runs it"]
     fn a_leader_that_ends_while_it_waits_for_the_previous_program_has_claimed_nothing() {
         if !in_own_process(256) {
             return;
@@ -326,6 +329,7 @@ mod programs {
 
     /// The handover begins 250 ms after the stop, and the write of the claim takes 200 ms.
     #[test]
+    #[ignore = "second level: `tests/long` runs it"]
     fn an_at_most_once_program_is_launched_whenever_a_handover_begins() {
         if !in_own_process(256) {
             return;

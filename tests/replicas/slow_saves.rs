@@ -88,16 +88,19 @@ async fn add(states: &[Stateful<Counter>]) -> u32 {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_stop_at_the_beginning_of_a_slow_periodic_save_loses_nothing() {
     stop_during_periodic_save(false, secs(0), secs(18));
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_stop_at_the_beginning_of_a_hung_periodic_save_loses_nothing() {
     stop_during_periodic_save(true, secs(0), secs(18));
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_stop_does_not_wait_for_a_periodic_save_that_has_hung_for_long() {
     stop_during_periodic_save(true, secs(15), secs(18));
 }
@@ -146,6 +149,7 @@ fn stop_during_periodic_save(hangs: bool, delay: Duration, time: Duration) {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn run_fails_only_if_its_stop_has_dropped_changes() {
     for (is_spawned, is_used, is_down, is_lost) in [
         (false, true, true, true),
@@ -210,6 +214,7 @@ fn the_retry_of_a_job_at_the_beginning_of_a_slow_periodic_save_loses_nothing() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_metric_counts_the_states_that_hold_their_requests() {
     let recorder = PrometheusBuilder::new().build_recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);

@@ -52,6 +52,7 @@ fn pauses(record: &Record) -> Vec<Duration> {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_stop_waits_for_the_item_in_progress_and_the_next_replica_continues() {
     for is_share in [false, true] {
         Service::run(async |service| {
@@ -70,6 +71,7 @@ fn a_stop_waits_for_the_item_in_progress_and_the_next_replica_continues() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_consumer_that_stops_for_an_outage_gets_a_new_term_when_the_register_recovers() {
     Service::run(async |service| {
         let record = Record::default();

@@ -102,6 +102,7 @@ impl App {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_cache_loses_nothing_in_a_crash_whether_its_writes_work_or_fail_or_are_cancelled() {
     for writes in [Work::Quick, Work::Failing, Work::Hanging] {
         let features = Features {

@@ -124,6 +124,7 @@ fn history(replicas: usize, events: &[(u32, Event)]) -> String {
 const OVERRULED: &str = "so the schedules go by";
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_leader_whose_clock_is_ahead_keeps_its_schedule_and_all_replicas_warn() {
     for replicas in [2, 3] {
         let ahead = Event::WrongClock(Target::Leader, DAY, 10 * SECOND);
@@ -143,6 +144,7 @@ fn a_leader_whose_clock_is_ahead_keeps_its_schedule_and_all_replicas_warn() {
 
 /// The youngest replica succeeds the leader. Of five, it is no standby, so it has had no reports.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_successor_whose_clock_is_ahead_is_overruled_from_its_first_moment() {
     for replicas in [3, 5] {
         let youngest = Target::Any(replicas - 1);
@@ -156,6 +158,7 @@ fn a_successor_whose_clock_is_ahead_is_overruled_from_its_first_moment() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_follower_whose_clock_is_wrong_is_named_and_delays_no_run() {
     for error in [DAY, -DAY] {
         let mut events = vec![(3, Event::Restart(Target::Leader))];
@@ -168,6 +171,7 @@ fn a_follower_whose_clock_is_wrong_is_named_and_delays_no_run() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn after_a_true_suspend_the_new_date_counts_at_once() {
     for replicas in [1, 2, 3] {
         let history = history(replicas, &[(3, Event::Suspend(NIGHT))]);

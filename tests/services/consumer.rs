@@ -94,6 +94,7 @@ impl App {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn planned_handovers_repeat_no_item_and_faults_lose_none() {
     use crate::plan::{Event, Features, Target};
     use crate::scenarios::{SECOND, plan};

@@ -25,6 +25,7 @@ fn check_move_after_login(cause: Event) {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn an_unfit_leader_leaves_for_a_standby_that_must_log_in() {
     check_move_after_login(UNFIT);
 }
@@ -61,6 +62,7 @@ fn a_leader_that_writes_every_second_leaves_after_an_earlier_handover_has_failed
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_leader_that_writes_every_second_leaves_for_a_distant_standby() {
     let mut plan = frequent_writes(&[(2, UNFIT)]);
     plan.access.distances[1] = ms(200);
@@ -69,6 +71,7 @@ fn a_leader_that_writes_every_second_leaves_for_a_distant_standby() {
 
 /// A failing job does not move during a scheduled run, and here each write begins the next run.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_failing_leader_leaves_between_the_runs_of_a_schedule_that_uses_up_the_write_limit() {
     for is_at_most_once in [false, true] {
         let mut plan = frequent_writes(&[(3, FAILING)]);
@@ -78,6 +81,7 @@ fn a_failing_leader_leaves_between_the_runs_of_a_schedule_that_uses_up_the_write
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_failing_leader_leaves_although_each_write_takes_longer_than_the_period_of_its_schedule() {
     let slow = Event::SlowRegister(ms(1_300), 2 * LASTING);
     let failing = Event::BreakJob(Target::Leader, 2 * LASTING);
@@ -89,6 +93,7 @@ fn a_failing_leader_leaves_although_each_write_takes_longer_than_the_period_of_i
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_failing_leader_that_must_stay_keeps_its_schedule_and_logs_the_reason() {
     let unfit = Event::Unfit(Target::Any(1), 25 * SECOND);
     let mut plan = frequent_writes(&[(2, unfit), (0, FAILING)]);
@@ -102,6 +107,7 @@ fn a_failing_leader_that_must_stay_keeps_its_schedule_and_logs_the_reason() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn an_unknown_write_limit_does_not_keep_restarting_the_job() {
     let limit = Event::Outage(Outage::Throttles, LASTING);
     check(&frequent_writes(&[(2, limit), (1, UNFIT)]));

@@ -53,6 +53,7 @@ fn ends(ledger: &Ledger, key: Key) -> Vec<bool> {
 
 /// Each save takes up to a second, so it must begin long before the lease itself looks short.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn the_leader_saves_before_an_outage_ends_its_lease_and_its_work_is_not_told_to_finish() {
     let outage = Event::Outage(Outage::Refuses, 28 * SECOND);
     let ledger = check_without_loss(&plan(leader_state(SLOW), &[(0, outage)]));
@@ -95,6 +96,7 @@ fn the_leader_continues_under_its_token_if_the_register_returns_after_the_save()
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn an_owner_that_is_cut_off_saves_and_continues_if_its_lease_is_renewed() {
     for (time, is_renewed) in [(ms(1_200), true), (3 * SECOND, false)] {
         let partition = Event::Partition(Target::Any(1), time, true);
@@ -148,6 +150,7 @@ fn a_leader_saves_and_continues_if_its_standby_is_killed_and_replaced_at_once() 
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_failover_holds_no_request_for_the_shares_of_other_replicas() {
     let kill = Event::Kill(Target::Leader, SECOND);
     let ledger = check(&Plan {

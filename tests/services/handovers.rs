@@ -27,6 +27,7 @@ fn check_without_loss(plan: &Plan) {
 
 /// One database is the register, and the store of the job and the state. The job fails for the third time after about 3 s.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_leader_whose_job_fails_does_not_hand_over_into_an_outage() {
     let features = Features {
         job: QUICK,
@@ -40,12 +41,14 @@ fn a_leader_whose_job_fails_does_not_hand_over_into_an_outage() {
 
 /// In this plan and the next, no renewal has revealed the outage yet.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn an_unfit_leader_does_not_hand_over_into_an_outage() {
     let unfit = Event::Unfit(Target::Leader, 12 * SECOND);
     check_without_loss(&plan(service(), &[(3, OUTAGE), (1, unfit)]));
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_leader_does_not_hand_over_to_a_higher_priority_in_an_outage() {
     let features = Features {
         uses_stop_on: true,
@@ -56,6 +59,7 @@ fn a_leader_does_not_hand_over_to_a_higher_priority_in_an_outage() {
 
 /// The health checks query the register's database, and fail one after another.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn an_outage_that_fails_all_health_checks_moves_no_share() {
     let features = Features {
         checks_health: true,
@@ -70,6 +74,7 @@ fn an_outage_that_fails_all_health_checks_moves_no_share() {
 
 /// The database has no free connection for the health checks, while the register's open connections still work.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn the_leader_warns_once_each_time_that_no_replica_is_fit() {
     let [first, second] = [0, 1].map(|it| Event::Unfit(Target::Any(it), 10 * SECOND));
     let twice = [(3, first), (0, second), (13, first), (0, second)];
@@ -84,6 +89,7 @@ fn the_leader_warns_once_each_time_that_no_replica_is_fit() {
 
 /// The handover waits for a scheduled run, whose result the leader then fails to store.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_leader_that_notices_an_outage_during_the_drain_restarts_its_job_at_once() {
     let features = Features {
         job: QUICK,
@@ -99,6 +105,7 @@ fn a_leader_that_notices_an_outage_during_the_drain_restarts_its_job_at_once() {
 
 /// The drain times out 4.7 s after the new priority, so the leader skips the renewal at 4 s.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_leader_on_a_slow_register_notices_an_outage_just_before_the_drain_timeout() {
     let features = Features {
         job: Some(Work::Hanging),
@@ -118,6 +125,7 @@ fn a_leader_on_a_slow_register_notices_an_outage_just_before_the_drain_timeout()
 
 /// The first health check recovers before the retry. The second one fails after the server would have closed an idle connection.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_slow_login_makes_only_the_first_handover_fail() {
     let features = Features {
         job: QUICK,
@@ -136,6 +144,7 @@ fn a_slow_login_makes_only_the_first_handover_fail() {
 
 /// The job fails, and takes a new token, while the write of a run's result hangs.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn the_retry_of_a_job_does_not_wait_for_the_register() {
     let features = Features {
         job: QUICK,

@@ -19,6 +19,7 @@ fn job() -> Features {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn only_a_successor_that_has_waited_for_an_extended_promise_says_so() {
     let stall = (3, Event::Stall(Target::Leader, ms(380)));
     let kill = (2, Event::Kill(Target::Leader, SECOND));
@@ -57,6 +58,7 @@ fn dropouts(features: Features, targets: &[Target], length: Duration) -> (usize,
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn the_second_dropout_names_a_promise_that_bridges_it() {
     for targets in [&[Target::Leader][..], &[0, 1, 2].map(Target::Any)] {
         let (restarts, history) = dropouts(job(), targets, ms(700));
@@ -78,6 +80,7 @@ fn the_second_dropout_names_a_promise_that_bridges_it() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn no_promise_is_advised_that_shares_do_not_allow() {
     let features = Features {
         share_job: QUICK,

@@ -190,6 +190,7 @@ fn find_missed_save(
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_stop_tries_a_last_save_although_a_periodic_one_hangs() {
     let features = Features {
         job: QUICK,
@@ -213,6 +214,7 @@ fn a_stop_tries_a_last_save_although_a_periodic_one_hangs() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_crash_loses_little_whether_the_saves_work_or_fail_or_hang() {
     for saves in [Work::Quick, Work::Broken, Work::Hanging] {
         let features = Features {

@@ -77,24 +77,31 @@ fn check_fixed_seed(seed: u64) -> Tally {
     tally
 }
 
+fn check_fixed_seeds(seeds: &[u64]) -> Tally {
+    let mut tally = Tally::default();
+    for &seed in seeds {
+        let _repeat = Repeat::new(Some(seed));
+        tally.add(&check_fixed_seed(seed));
+    }
+    tally
+}
+
 #[test]
 fn random_services_are_safe_live_and_honest() {
-    let mut tally = Tally::default();
-    if number("STREAMRAFT_SEED")
-        .or(number("STREAMRAFT_SEEDS"))
-        .is_some()
-    {
-        tally = on_all_cores(1, check_fixed_seed, Tally::add);
-    } else {
-        for seed in DEFAULT_SEEDS {
-            let _repeat = Repeat::new(Some(seed));
-            tally.add(&check_fixed_seed(seed));
-        }
-    }
+    let tally = match number("STREAMRAFT_SEED").or(number("STREAMRAFT_SEEDS")) {
+        Some(_) => on_all_cores(1, check_fixed_seed, Tally::add),
+        None => check_fixed_seeds(&DEFAULT_SEEDS[..2]),
+    };
     println!("evidence | whole services | fixed: {tally}");
 }
 
-/// Unlike the test above, this search continues after a finding.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn the_other_default_seeds_are_safe_live_and_honest() {
+    check_fixed_seeds(&DEFAULT_SEEDS[2..]);
+}
+
+/// Unlike the tests above, this search continues after a finding.
 #[test]
 #[ignore = "`tests/evidence` runs it"]
 fn new_seeds_are_safe_and_rarely_flawed() {
@@ -145,6 +152,7 @@ fn choose_default_seeds() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_seed_replays_exactly() {
     for seed in seeds(1) {
         let [first, second] = [(); 2].map(|()| World::run(Plan::random(seed)));

@@ -75,7 +75,7 @@ fn writes_and_reads_on_random_nodes_are_linearizable() {
 }
 
 #[test]
-#[ignore = "second level: `tests/long` runs it"]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn rollouts_stop_every_bad_release_and_no_good_one() {
     simulate(
         "rollouts of typed state",
@@ -98,6 +98,7 @@ fn operators_and_remote_watchers_are_told_the_truth() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_seed_replays_exactly() {
     for seed in seeds(1) {
         let run = || World::run(seed, Hosts::Simulated, script::run);

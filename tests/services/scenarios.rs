@@ -40,6 +40,7 @@ pub(crate) fn plan(features: Features, events: &[(u32, Event)]) -> Plan {
 
 /// Case 24.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_slow_share_does_not_pause_the_leader() {
     let features = Features {
         job: QUICK,
@@ -62,6 +63,7 @@ fn a_slow_share_does_not_pause_the_leader() {
 
 /// Cases 22 and 24. The stall lengthens the promise, and with it the lease of the leader's own share, on which requests hang.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_slow_share_does_not_pause_a_stopping_leader_whose_promise_a_stall_has_lengthened() {
     let features = Features {
         key_requests: Some(Work::Hanging),
@@ -87,6 +89,7 @@ fn a_slow_share_does_not_pause_a_stopping_leader_whose_promise_a_stall_has_lengt
 
 /// Case 24. The third failure of the job moves the leadership while the stopping owner of the share still drains.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_slow_share_does_not_pause_a_leader_whose_job_keeps_failing() {
     let features = Features {
         job: Some(Work::Broken),
@@ -151,6 +154,7 @@ fn a_share_that_finishes_between_two_leaders_moves_at_once() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn an_update_that_changes_the_number_of_shares_fails_no_request_and_loses_no_write() {
     let features = Features {
         key_requests: QUICK,
@@ -172,6 +176,7 @@ fn an_update_that_changes_the_number_of_shares_fails_no_request_and_loses_no_wri
 
 /// Cases 20 and 25. The stop comes before the leader has asked its standby, while a run waits to be recorded.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_stopping_leader_that_has_lost_the_register_does_not_wait_for_its_drain_timeout() {
     let features = Features {
         job: QUICK,
@@ -248,6 +253,7 @@ fn followers_that_stop_one_by_one_during_an_outage_do_not_stop_the_job() {
 
 /// Slow work is nearly always in the middle of a round. The plan is gentle, so the ledger accepts no lost change and no refusal.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_handover_saves_the_last_change_of_each_job() {
     let features = Features {
         job: SLOW,
@@ -283,6 +289,7 @@ fn a_rolling_update_changes_the_leader_once() {
 
 /// The outage ends after the first warning of each replica, and before the second one is due.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn without_a_register_every_replica_says_that_nobody_leads() {
     let outage = Event::Outage(Outage::Refuses, 30 * SECOND);
     let plan = plan(quick_job(), &[(1, outage)]);
@@ -323,6 +330,7 @@ fn a_new_leader_is_not_reported_as_unreachable_before_it_could_be_heard() {
 
 /// Case 10. The 17 s before the kill include the 2 s of the stall.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn failover_is_fast_15_seconds_after_one_stall_and_slow_after_two() {
     let stall = Event::Stall(Target::Leader, 2 * SECOND);
     let kill = Event::Kill(Target::Leader, SECOND);
@@ -373,6 +381,7 @@ fn a_leader_without_register_and_lease_blocks_a_newcomer_for_under_10_seconds() 
 
 /// The plan is gentle, so the ledger also limits the pause of the job.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_rolling_update_on_a_register_with_one_write_per_second_moves_the_job_once() {
     let plan = plan(quick_job(), &[(5, Event::Update(SETTINGS, true))]);
     let ledger = check(&Plan {

@@ -7,6 +7,7 @@ use crate::scenarios::{QUICK, SECOND, SETTINGS, SLOW, plan};
 use crate::timeline::ms;
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_slow_scheduled_run_pauses_neither_jobs_nor_requests() {
     let features = Features {
         job: QUICK,
@@ -21,6 +22,7 @@ fn a_slow_scheduled_run_pauses_neither_jobs_nor_requests() {
 
 /// The run takes at least 6 s and the job at least 3 s, so the two together exceed the drain timeout.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_job_that_has_waited_for_a_scheduled_run_still_gets_its_drain_timeout() {
     let features = Features {
         job: SLOW,
@@ -68,6 +70,7 @@ fn a_crash_has_its_warnings_even_if_the_standby_is_stopping() {
 
 /// Cases 20 and 25. The ledger allows only the pause of a planned handover, no repeated run, and no warning of an expired lease.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_leader_that_has_lost_the_register_hands_over_without_waiting_to_record_its_run() {
     let features = Features {
         job: QUICK,
@@ -82,6 +85,7 @@ fn a_leader_that_has_lost_the_register_hands_over_without_waiting_to_record_its_
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_schedule_resumes_after_a_write_was_committed_without_an_answer() {
     let features = Features {
         job: QUICK,
@@ -138,6 +142,7 @@ fn a_run_that_a_handover_cuts_off_uses_no_attempt() {
 
 /// The run takes at least 6 s, and the handover comes too late for it.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_run_that_is_cut_off_costs_the_state_nothing() {
     let features = Features {
         schedule: SLOW,
@@ -158,6 +163,7 @@ fn a_run_that_is_cut_off_costs_the_state_nothing() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn an_edit_of_the_calendar_keeps_the_overdue_run_and_names_the_backlog_that_it_skips() {
     let features = Features {
         schedule: Some(Work::Broken),
@@ -190,6 +196,7 @@ fn a_finished_at_most_once_run_is_not_reported_as_lost_after_a_throttled_handove
 
 /// The first leader cannot store its claim of the run, so its successor claims and runs it. Then the first replica leads again.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_leader_that_returns_does_not_redeem_its_claim_of_an_at_most_once_run() {
     let features = Features {
         schedule: QUICK,

@@ -67,6 +67,7 @@ impl Judge<'_> {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn the_job_drains_and_leaves_a_degrading_host() {
     let features = Features {
         job: QUICK,

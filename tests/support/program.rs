@@ -61,7 +61,7 @@ pub fn in_own_process(files: u32) -> bool {
 
 /// The path of an example's program, which is built again if its sources are newer.
 pub fn of_example(name: &str) -> PathBuf {
-    of_example_with(name, "")
+    of_example_with(name, "heavy")
 }
 
 /// Like [`of_example`], for an example that requires these features.

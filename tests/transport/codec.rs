@@ -459,6 +459,7 @@ fn survives<D: Decoder<Error = CodecError>>(mut codec: D, bytes: &[u8], limit: u
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn no_single_wrong_byte_does_harm() {
     for name in golden_messages()
         .into_iter()

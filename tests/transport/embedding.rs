@@ -239,6 +239,7 @@ async fn consume(view: Leadership<u64>, node: NodeHandle<Command<u64>>, work: Wo
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_job_that_has_finished_its_input_leaves_its_node_fit_and_any_other_end_does_not() {
     use Work::*;
     let finished = [Finishes, SkipsABadItem, FinishesInItsSecondTerm].map(|it| (it, true));

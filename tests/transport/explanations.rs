@@ -151,6 +151,7 @@ async fn run_over_slow_links(round_trip: Duration, kill_at: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn voters_that_answer_too_late_are_not_called_unreachable() {
     // On the slower links, a node's first warning comes before it has heard anyone.
     for (millis, unheard) in [(700, 0), (1_450, 3), (2_000, 3), (3_000, 4)] {

@@ -1,5 +1,7 @@
 //! Tests of everything that carries messages or stores votes: codec, queues, stores and connections.
 
+use simulator as _;
+
 mod adapter;
 mod both;
 mod closing;

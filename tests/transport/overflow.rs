@@ -81,28 +81,28 @@ async fn check_every_sink<M: Wire + Clone>(message: M, room: u64, warns: bool) {
     assert_eq!(lossy.overflowed(), lost(1));
 
     let (socket, _peer) = mpsc::channel(0);
-    let mut router = Router::from_iter([(7, socket)]);
+    let mut router = Router::from_iter([(7_u64, socket)]);
     burst(&mut router, to(7, Frame::Message(message.clone())), warns).await;
     router.remove(&7);
     assert_eq!((router.overflowed(), router.unroutable()), (lost(1), 0));
 
     let (socket, _peer) = mpsc::channel::<Frame<M>>(0);
     let socket = Both::new(stream::pending(), socket);
-    let mut connections = Router::from_connections(stream::iter([(7, socket)]));
+    let mut connections = Router::from_connections(stream::iter([(7_u64, socket)]));
     assert!(connections.next().now_or_never().is_none());
     burst(&mut connections, (7, message.clone()), warns).await;
     connections.close().await.unwrap();
     assert_eq!(connections.overflowed(), lost(1));
 
     let port = ClosedPort::take();
-    let mut mesh = Mesh::builder("", 1).carrying::<M>().build().unwrap();
+    let mut mesh = Mesh::builder("", 1_u64).carrying::<M>().build().unwrap();
     mesh.insert_peer(7, port.address());
     burst(&mut mesh, (7, message.clone()), warns).await;
     let stats = mesh.stats();
     assert_eq!((stats.overflowed, stats.unroutable), (lost(0), 0));
 
     let network = MemoryNetwork::new();
-    let _peer = network.connect(7);
+    let _peer = network.connect(7_u64);
     burst(&mut network.connect(1), (7, message), warns).await;
     assert_eq!(network.overflowed(), lost(LIMIT));
 }

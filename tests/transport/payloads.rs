@@ -342,6 +342,7 @@ fn a_large_payload_takes_a_buffer_of_its_own_size() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn an_oversized_payload_is_refused_without_buffering_it() {
     for said in [
         append(5_000, 1000),

@@ -184,6 +184,7 @@ async fn any_mesh_dials_the_contacts_and_keeps_a_former_one_until_it_disconnects
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn shares_and_schedules_run_while_only_the_stream_is_polled() {
     let mut node = node("a", &Row::new(Vec::new()));
     let shares = node.shares(3).unwrap();

@@ -55,12 +55,8 @@ struct Client {
 }
 
 impl Client {
-    async fn publish(
-        &self,
-        to: usize,
-        _: Message<usize>,
-    ) -> Result<(), Box<dyn Error + Send + Sync>> {
-        self.calls[to].fetch_add(1, Relaxed);
+    async fn publish(&self, to: u64, _: Message<u64>) -> Result<(), Box<dyn Error + Send + Sync>> {
+        self.calls[to as usize].fetch_add(1, Relaxed);
         sleep(MS).await;
         if to == 2 { Err("busy".into()) } else { Ok(()) }
     }
@@ -75,11 +71,11 @@ impl Client {
     }
 }
 
-fn node() -> TinyRaft<usize> {
+fn node() -> TinyRaft<u64> {
     TinyRaft::new(Config::with_id(1, [1, 2, 3]).unwrap()).unwrap()
 }
 
-fn no_messages() -> stream::Pending<Result<(usize, Message<usize>), Infallible>> {
+fn no_messages() -> stream::Pending<Result<(u64, Message<u64>), Infallible>> {
     stream::pending()
 }
 

@@ -181,6 +181,7 @@ async fn a_durable_node_leads_only_while_its_store_backs_the_claim() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn shares_drain_on_the_signal_and_warn_if_the_node_is_dropped_instead() {
     for is_dropped in [false, true] {
         let (log, _guard) = listen(Level::WARN);

@@ -114,7 +114,7 @@ async fn build() -> Result<PathBuf, Failure> {
     }
     command
         .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .args(["build", "--quiet", "--example", "kv"])
+        .args(["build", "--quiet", "--features", "heavy", "--example", "kv"])
         .arg("--message-format=json-render-diagnostics")
         .stderr(Stdio::inherit());
     // This program is target/PROFILE/examples/kv_bench.

@@ -1,9 +1,9 @@
 //! Measures a cluster of the example `kv`, or etcd through its HTTP gateway, with the same connections and the same requests.
 //!
 //! ```text
-//! cargo run --release --example kv_bench
-//! cargo run --release --example kv_bench -- --at 127.0.0.1:8101 --connections 64 --reads 90
-//! cargo run --release --example kv_bench -- --etcd 127.0.0.1:2379 --connections 64
+//! cargo run --release --features heavy --example kv_bench
+//! cargo run --release --features heavy --example kv_bench -- --at 127.0.0.1:8101 --connections 64 --reads 90
+//! cargo run --release --features heavy --example kv_bench -- --etcd 127.0.0.1:2379 --connections 64
 //! ```
 //!
 //! Without `--at` and `--etcd`, it starts three nodes of `kv`, in a directory that is removed at the end.

@@ -42,6 +42,7 @@ async fn idle_groups_share_one_heartbeat_per_interval_and_peer() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn shared_heartbeats_alone_renew_all_leases() {
     let mut world = World::with(3, 0..9);
     world.rest(0..9).await;
@@ -135,6 +136,7 @@ async fn set_priority_reattaches_a_group_without_an_election() {
 
 /// The lost message can be any from the first campaign until the groups rest.
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn groups_come_to_rest_even_if_any_one_message_is_lost() {
     let mut world = World::with(3, 0..2);
     world.rest(0..2).await;
@@ -148,6 +150,7 @@ async fn groups_come_to_rest_even_if_any_one_message_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn duplicated_and_late_messages_change_nothing() {
     for late in [0, 1, 30, 250, 1_500, 6_000] {
         let mut world = World::with(3, 0..4);
@@ -238,6 +241,7 @@ async fn stall(world: &mut World<Machine>) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_stall_is_logged_once_for_all_groups_and_again_if_it_returns_much_later() {
     let mut world = World::with(3, 0..6);
     world.rest(0..6).await;

@@ -225,6 +225,7 @@ async fn an_isolated_node_steps_down_after_its_leadership_timeout() {
 
 /// More groups than one call handles.
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn an_unpolled_node_reports_its_lost_leaderships_first() {
     const MANY: u64 = 300;
     let mut world = World::with(3, 0..MANY);

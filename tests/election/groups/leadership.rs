@@ -336,6 +336,7 @@ async fn one_attached_follower_is_enough_to_extend_a_group_lease() {
 
 /// Two readers compute the lease extension from link heartbeats: elections when they need it, and views at any time.
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_view_never_shows_a_longer_lease_than_its_node() {
     for count in [3, 5] {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(count);

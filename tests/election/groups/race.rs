@@ -77,6 +77,7 @@ fn paused() -> Runtime {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_reader_never_sees_a_lost_leadership_again() {
     for (name, lose) in LOSSES {
         let (looks, hits) = one_loss_after_another(lose, name == "removal");

@@ -52,6 +52,7 @@ fn survives_removal(seed: u64, copies: usize) -> Result<bool, Failure> {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_removed_node_can_be_switched_off_once_every_new_voter_has_saved_the_list() {
     for seed in seeds(20) {
         assert!(survives_removal(seed, 3).unwrap());

@@ -158,6 +158,7 @@ async fn wakes_at_rest(groups: u64) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn idle_polls_do_not_scale_with_groups() {
     let (few, many) = (wakes_at_rest(12).await, wakes_at_rest(MANY).await);
     println!(

@@ -291,6 +291,7 @@ async fn a_node_in_the_task_of_a_failing_share_renews_its_token_before_the_next_
 
 /// For six minutes, only the preferred node cannot reach the job's database.
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_preferred_node_returns_soon_after_its_job_has_stopped_failing() {
     let (network, began) = (streamraft::transport::MemoryNetwork::new(), Instant::now());
     let outage = Duration::from_secs(10)..Duration::from_secs(370);

@@ -191,6 +191,7 @@ fn a_node_gets_its_turns_as_the_main_future_of_a_local_set() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn items_keep_coming_where_no_turn_can_be_seen() {
     const MANY: usize = 20_000;
     let (runtime, (_manual, term)) = (multi_thread(), granted());

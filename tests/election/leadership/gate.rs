@@ -125,6 +125,7 @@ async fn check_handovers(consume: impl AsyncFn(&Queue, Leadership<u64>), name: &
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_handover_waits_for_a_pipeline_inside_the_term() {
     use Pipeline::{Batches, BufferingSink, Concurrent, OneByOne};
 

@@ -202,6 +202,7 @@ async fn a_busy_database_gets_no_more_than_eight_saves_at_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn the_saves_of_shares_are_spread_and_take_turns_but_hung_ones_stop_no_others() {
     let (database, began) = (Database::default(), Instant::now());
     let script = async |_: &[_], counters: &StatefulShares<_>| {
@@ -231,6 +232,7 @@ async fn the_saves_of_shares_are_spread_and_take_turns_but_hung_ones_stop_no_oth
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn requests_wait_while_saves_fail_or_hang_and_all_shares_have_one_line() {
     for (hangs, expected, line) in [(false, 19..=21, "cannot save"), (true, 29..=41, "has hung")] {
         let database = Database::default();

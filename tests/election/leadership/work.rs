@@ -338,6 +338,7 @@ async fn blocking_work_can_use_the_runtime_and_passes_its_panic_on() {
 
 /// All jobs of a node share its token.
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn other_jobs_finish_before_failed_work_is_tried_again() {
     let mut nodes = draining(ms(400)).await;
     let leadership = nodes[0].leadership();

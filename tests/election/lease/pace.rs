@@ -92,15 +92,16 @@ fn busy<P: Protocol<Id = u64>>(nodes: Builder<P>, handovers: usize) {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn only_the_first_pause_costs_the_lease_and_calm_minutes_make_up_for_all() {
-    busy(Cluster::elections(1..=3), 1);
-    busy(Cluster::groups(1..=3, 1), 0);
-    busy(Cluster::witnessed(1..=2, 3), 1);
+    busy(Cluster::elections(1..=3_u64), 1);
+    busy(Cluster::groups(1..=3_u64, 1), 0);
+    busy(Cluster::witnessed(1..=2_u64, 3), 1);
 }
 
 #[test]
 fn a_cluster_is_founded_on_a_machine_that_is_busy_from_the_start() {
-    let nodes = Cluster::elections(1..=3)
+    let nodes = Cluster::elections(1..=3_u64)
         .config(defaults)
         .conditions(Conditions::good().disk(ms(5), ms(20)));
     for seed in seeds(3) {
@@ -142,16 +143,19 @@ fn far<P: Protocol<Id = u64>>(nodes: Builder<P>, delay: u64) {
 #[ignore = "second level: `tests/long` runs it"]
 fn a_far_leader_stays_and_is_replaced_after_half_a_second_and_five_round_trips() {
     for delay in [50, 100, 250, 500, 1_000] {
-        far(Cluster::elections(1..=3), delay);
-        far(Cluster::elections(1..=5), delay);
+        far(Cluster::elections(1..=3_u64), delay);
+        far(Cluster::elections(1..=5_u64), delay);
     }
-    far(Cluster::groups(1..=3, 1), 1_000);
-    far(Cluster::logs(1..=3), 500);
+    far(Cluster::groups(1..=3_u64, 1), 1_000);
+    far(Cluster::logs(1..=3_u64), 500);
 }
 
 #[test]
 fn deaths_and_partitions_do_not_slow_the_next_failover() {
-    let mut cluster = Cluster::elections(1..=3).config(defaults).build(0).unwrap();
+    let mut cluster = Cluster::elections(1..=3_u64)
+        .config(defaults)
+        .build(0)
+        .unwrap();
     for time in [0, 350, 700, 5_000] {
         let (leader, _) = elect(&mut cluster);
         cluster.isolate(&leader);
@@ -173,10 +177,10 @@ fn no_random_fault_breaks_an_invariant_while_leases_vary() {
     });
     run_random("simulation of varying leases with a witness", 5, |_| {
         // The register needs more than the short lease leaves.
-        Cluster::witnessed(1..=2, 9).config(|config| config.max_lease_duration(ms(600)))
+        Cluster::witnessed(1..=2_u64, 9).config(|config| config.max_lease_duration(ms(600)))
     });
     run_random("simulation of varying leases with a log", 3, |_| {
-        Cluster::logs(1..=3).config(short)
+        Cluster::logs(1..=3_u64).config(short)
     });
 }
 
@@ -190,7 +194,7 @@ fn a_degrading_leader_may_stay_if_no_other_voter_does() {
 
 #[test]
 fn nodes_that_stand_still_at_different_times_keep_their_leader() {
-    let nodes = Cluster::elections(1..=3)
+    let nodes = Cluster::elections(1..=3_u64)
         .config(defaults)
         .conditions(Conditions::good().disk(ms(5), ms(20)));
     // About one seed in a hundred has a third run. The first three have one if late answers or a replaced leader do not count.
@@ -215,7 +219,7 @@ fn nodes_that_stand_still_at_different_times_keep_their_leader() {
 #[test]
 fn a_lease_gets_short_again_while_only_the_witness_answers() {
     // With this seed, each calm period ends just before the witness is asked.
-    let nodes = Cluster::witnessed(1..=2, 3).config(defaults);
+    let nodes = Cluster::witnessed(1..=2_u64, 3).config(defaults);
     let (mut cluster, mut rng) = (nodes.build(13).unwrap(), Rng::new(13));
     cluster.run(ms(5_000)).unwrap();
     for _ in 0..5 {
@@ -253,7 +257,10 @@ fn lease_millis(cluster: &Cluster<Election<u64>>) -> u128 {
 
 #[test]
 fn a_long_lease_is_halved_step_by_step() {
-    let mut cluster = Cluster::elections(1..=3).config(defaults).build(0).unwrap();
+    let mut cluster = Cluster::elections(1..=3_u64)
+        .config(defaults)
+        .build(0)
+        .unwrap();
     let leases = leases_after_stalls(&mut cluster, Conditions::good());
     assert_eq!(leases, [8_000, 4_000, 2_000, 1_000, 500]);
 }
@@ -261,7 +268,10 @@ fn a_long_lease_is_halved_step_by_step() {
 /// The manual gives the lease on a slow network as 370 ms plus 1.1 round trips.
 #[test]
 fn a_long_lease_shrinks_to_what_a_slow_network_needs_until_the_network_recovers() {
-    let mut cluster = Cluster::elections(1..=3).config(defaults).build(0).unwrap();
+    let mut cluster = Cluster::elections(1..=3_u64)
+        .config(defaults)
+        .build(0)
+        .unwrap();
     let slow = Conditions::good().delay(ms(330), ms(330));
     let leases = leases_after_stalls(&mut cluster, slow);
     assert!(

@@ -75,6 +75,7 @@ fn old_crashes_do_not_keep_an_unfit_leader() -> Result<(), Failed> {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_node_that_returns_from_a_long_repair_starts_without_a_backoff() -> Result<(), Failed> {
     let (mut cluster, leader, other) = two_workers()?;
     crash_after_transfers(&mut cluster, leader, other)?;

@@ -154,7 +154,9 @@ fn a_leader_that_resigns_before_any_response_still_names_a_successor() {
 
 #[test]
 fn a_group_does_not_hand_over_to_a_node_that_has_exited() -> Result<(), Failed> {
-    let mut cluster = Cluster::groups(1..=3, 1).conditions(delay(2, 2)).build(1)?;
+    let mut cluster = Cluster::groups(1..=3_u64, 1)
+        .conditions(delay(2, 2))
+        .build(1)?;
     assert_eq!(cluster.settle(ms(10_000))?, 1);
     cluster.run(ms(1_000))?;
     cluster.crash(&2)?;
@@ -237,7 +239,7 @@ fn a_repeated_list_does_not_override_a_later_one() -> Result<(), Failed> {
 
 #[test]
 fn failed_transfers_of_many_groups_do_not_flood_the_log() -> Result<(), Failed> {
-    let mut cluster = Cluster::groups(1..=3, 20)
+    let mut cluster = Cluster::groups(1..=3_u64, 20)
         .conditions(delay(2, 2))
         .build(1)?;
     cluster.run(ms(200))?;

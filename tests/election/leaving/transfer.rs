@@ -364,7 +364,9 @@ fn a_waiting_transfer_is_logged_as_failed_if_the_leader_resigns_as_the_last_vote
 
 #[test]
 fn an_idle_group_cancels_a_transfer_to_a_silent_voter() -> Result<(), Failed> {
-    let mut cluster = Cluster::groups(1..=3, 1).conditions(delay(2, 2)).build(1)?;
+    let mut cluster = Cluster::groups(1..=3_u64, 1)
+        .conditions(delay(2, 2))
+        .build(1)?;
     assert_eq!(cluster.settle(ms(10_000))?, 1);
     cluster.lose_power(&2)?;
     cluster.run(ms(2_000))?;

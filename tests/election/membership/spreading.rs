@@ -87,7 +87,7 @@ fn a_joined_node_that_lost_its_disk_rejoins() -> Result<(), Failed> {
 /// send the membership again.
 #[test]
 fn a_voter_that_loses_its_disk_right_after_a_partition_rejoins() -> Result<(), Failed> {
-    let mut cluster = Cluster::elections(1..=3).build(7)?;
+    let mut cluster = Cluster::elections(1..=3_u64).build(7)?;
     let leader = cluster.settle(ms(2_000))?;
     let voter = leader % 3 + 1;
     cluster.deafen(&voter);

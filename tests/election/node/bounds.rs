@@ -58,6 +58,7 @@ fn check_bounded(items: &[Output], peers: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn an_unpolled_node_keeps_at_most_two_outputs_per_peer() {
     let mut node = node(1, 5);
     let used = measure(|| {

@@ -61,6 +61,7 @@ async fn a_node_dropped_after_any_poll_leaves_the_others_able_to_elect() {
 
 /// The world checks that nobody votes twice, that no term has two leaders, and that nothing leaves unsaved.
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_node_restarted_from_disk_after_any_poll_never_votes_twice() {
     for poll in 1..=POLLS {
         for fate in [Fate::Restarted, Fate::RestartedUnsaved] {

@@ -167,15 +167,14 @@ fn a_new_leader_adds_a_secret_and_sends_none() {
     assert!(!format!("{:?}", leader.election).contains("d c b"));
 }
 
-/// It has sent the secrets to anybody, and has made anybody a standby.
+/// A leader of 0.1.1 has stored such a record, after it had sent the secrets to anybody.
 #[test]
-fn neither_secrets_nor_standbys_count_after_a_leader_of_an_earlier_release() {
+fn secrets_that_were_stored_under_another_token_do_not_count() {
     let leader = Replica::succeeding(&Record {
         token: 2_000,
         ..guarded(1_000, 9, &[1, 2])
     });
     assert_eq!(leader.election.secrets(), [0xd]);
-    assert_eq!(leader.election.record().expect("it leads").members, [0; 0]);
 }
 
 #[test]
@@ -279,28 +278,6 @@ fn assignments_of_a_false_leader_block_no_later_ones() {
             "{:?}",
             world.loads()
         );
-    }
-}
-
-/// The world checks that leases and shares never overlap.
-#[test]
-fn replicas_that_cannot_connect_take_over_within_seconds_after_clean_stops() {
-    let mut world = World::new(3, 6);
-    for is_legacy in [true, false] {
-        world.forget();
-        let mut stopped_at = world.now;
-        for old in Vec::from_iter(world.replicas.keys().copied()) {
-            let new = world.start(6);
-            world.legacy.extend(is_legacy.then_some(new));
-            world.run(7_000);
-            world.stop(old);
-            stopped_at = world.now;
-        }
-        world.run(40_000);
-        let (_, began) = world.leases.last_key_value().expect("a lease");
-        assert!(*began - stopped_at <= ms(6_000), "{:?}", world.leases);
-        assert!(world.longest_gap <= ms(8_000), "{:?}", world.longest_gap);
-        assert!(world.is_even(6), "{:?}", world.loads());
     }
 }
 

@@ -193,7 +193,7 @@ fn a_stop_or_a_resignation_releases_the_lease_even_in_an_outage() {
     }
 }
 
-/// A stopping leader of 0.1.4 frees its record only if all other replicas are leaving or silent.
+/// A stopping leader frees its record at once only if all other replicas are leaving or silent.
 #[test]
 fn a_replaced_leader_without_the_register_declines_the_lease_of_its_successor() {
     let mut old = Replica::leading(&[2]);
@@ -207,7 +207,7 @@ fn a_replaced_leader_without_the_register_declines_the_lease_of_its_successor() 
     assert!(old.hears(&next).expect("an answer").is_leaving);
 }
 
-/// A replica of 0.1.5 does not decline, and keeps answering although it cannot take over.
+/// The standby has not noticed yet that it cannot take over, so it does not decline.
 #[test]
 fn a_stopping_leader_frees_the_record_if_nobody_has_taken_over_after_two_seconds() {
     let mut leader = Replica::leading(&[2]);

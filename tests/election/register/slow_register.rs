@@ -113,6 +113,7 @@ async fn start(latency: u64, promise: &str) -> (Vec<RegisterNode>, [Slow; 2]) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_register_that_suddenly_becomes_slow_costs_no_lease() {
     use Connection::{Closed, Hanging, Open};
     for (idle, is_full, request, answer) in [
@@ -247,6 +248,7 @@ async fn a_register_that_keeps_failing_and_recovering_does_not_flood_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_new_cause_and_its_recovery_are_logged_after_many_short_outages() {
     let store = Store::new(Fault::None);
     let config = ReplicaConfig::named("orders").address("127.0.0.1:7000");

@@ -41,8 +41,6 @@ pub(crate) struct World {
     pub(crate) started: u8,
     pub(crate) value: Option<Arc<VersionedRecord<u8>>>,
     versions: u64,
-    /// The replicas of 0.1.1, which know no secrets and connect only with each other.
-    pub(crate) legacy: BTreeSet<u8>,
     pub(crate) requests: usize,
     pub(crate) reads: usize,
     /// The successful writes, and the replicas that have tried to write.
@@ -129,7 +127,6 @@ impl World {
             started: 0,
             value: Some(Arc::new(VersionedRecord { version, record })),
             versions: 0,
-            legacy: BTreeSet::new(),
             requests: 0,
             reads: 0,
             writes: 0,
@@ -290,9 +287,7 @@ impl World {
             }
             Event::Input(id, input) => {
                 if let Some(replica) = self.replicas.get_mut(&id) {
-                    if !self.legacy.contains(&id) {
-                        replica.set_next_secret(self.versions.into());
-                    }
+                    replica.set_next_secret(self.versions.into());
                     replica.handle(self.start + self.now, input);
                     self.take_outputs(id);
                 }
@@ -358,12 +353,7 @@ impl World {
 
     fn can_connect(&self, from: u8, to: u8) -> bool {
         let secrets = |id| self.replicas.get(&id).map_or(&[][..], Election::secrets);
-        match [from, to].map(|id| self.legacy.contains(&id)) {
-            [false, false] => secrets(from)
-                .iter()
-                .any(|secret| secrets(to).contains(secret)),
-            [one, other] => one && other,
-        }
+        secrets(from).iter().any(|it| secrets(to).contains(it))
     }
 
     fn take_outputs(&mut self, id: u8) {

@@ -14,6 +14,7 @@ fn the_examples_log_loses_nothing() {
 
 /// A node that loses its log at every start also loses acknowledged entries.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn the_simulator_finds_a_log_that_is_lost_on_restart() {
     let make = |boot: &Boot<'_, OwnLog>| {
         let saved = (boot.saved.0.clone(), Vec::new());

@@ -18,7 +18,7 @@ const FIRST_STALL: u64 = 345;
 
 const NOBODY: [u64; 0] = [];
 
-const WITNESS: Start = |_| peer_list(Cluster::witnessed(1..=2, 9), 2);
+const WITNESS: Start = |_| peer_list(Cluster::witnessed(1..=2_u64, 9), 2);
 const LOG: Start = |count| peer_list(Cluster::logs(1..=count), count);
 
 type Peers = PeerList<streamraft::Election<u64>>;

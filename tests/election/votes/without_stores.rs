@@ -26,7 +26,7 @@ fn tokens_rise_and_leases_stay_apart_whichever_voters_restart() -> Result<(), Fa
 fn tokens_rise_although_the_voters_change_and_nodes_restart_with_stale_lists() -> Result<(), Failed>
 {
     for seed in seeds(12) {
-        let cluster = precise(Cluster::elections(1..=3).joiners([4, 5]));
+        let cluster = precise(Cluster::elections(1..=3_u64).joiners([4, 5]));
         cluster.without_stores(ms(seed % 3 * 200)).run(seed)?;
     }
     Ok(())

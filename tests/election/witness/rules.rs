@@ -91,6 +91,7 @@ fn an_idle_replica_reads_the_register_once_a_minute() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn two_replicas_can_lead_without_the_register_but_one_cannot() {
     run(async {
         let mut pair = Cluster::pair(ms(5));

@@ -113,6 +113,7 @@ fn a_flipped_bit_is_detected_or_harmless() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_zeroed_page_is_detected_or_harmless() {
     let zero = |bytes: &mut Vec<u8>, at: usize| {
         let page = at / 4096 * 4096;

@@ -173,6 +173,7 @@ fn entries(log: &MemoryLog) -> Vec<Entry> {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_disk_log_holds_the_same_data_as_a_memory_log() {
     let inputs = prop::collection::vec(any::<Act>(), 1..40);
     for_any(16, inputs, |acts| {

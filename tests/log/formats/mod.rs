@@ -1,7 +1,6 @@
 //! Nodes store data in the same format as earlier releases, and can open the data of earlier releases.
 
 mod conversation;
-mod ids;
 #[path = "../../../src/encoding/test_values/mod.rs"]
 pub(crate) mod values;
 mod wire;

@@ -6,4 +6,3 @@ mod repairs;
 mod session_table;
 mod sessions;
 mod state_machine;
-mod state_types;

@@ -93,6 +93,7 @@ fn hashed(node: &mut Node, has_fault: bool) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_replica_that_differs_is_named_and_an_empty_folder_repairs_it() {
     for (faulty, is_busy) in [(1, false), (3, true)] {
         let (log, _guard) = listen(Level::ERROR);
@@ -299,6 +300,7 @@ async fn a_command_that_panics_is_named_and_a_release_that_refuses_it_goes_on() 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_replica_that_differs_now_and_then_does_not_flood_the_log_and_is_named_if_that_lasts() {
     let (log, _guard) = listen(Level::WARN);
     let mut group = Group::new(3, LogLimits::default());

@@ -407,6 +407,7 @@ async fn story(seed: u64, remembers: bool) -> (usize, usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn every_answered_command_runs_exactly_once_despite_crashes() {
     let (mut answered, mut without) = (0, 0);
     for seed in seeds(8) {

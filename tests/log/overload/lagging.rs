@@ -177,6 +177,7 @@ async fn a_node_whose_state_machine_hangs_is_named_and_does_not_lead() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_change_that_waits_says_why_on_the_leader_within_ten_seconds() {
     const WAITING: &str = "the change of the voters is waiting";
     let (traced, _guard) = support::traces::listen(tracing::Level::WARN);

@@ -50,6 +50,7 @@ fn without_old_entries() -> LogLimits {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_follower_that_lacks_one_entry_is_reported_by_both_sides_until_it_catches_up() {
     let (mut group, log, _guard) = start(LogLimits::default()).await;
     group.mtu = Some((3, 1_400));
@@ -72,6 +73,7 @@ async fn a_follower_that_lacks_one_entry_is_reported_by_both_sides_until_it_catc
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn reconnecting_does_not_reset_the_time() {
     for (silence, reported_after) in [(4_000, 21_000), (15_000, 35_000)] {
         let (mut group, log, _guard) = start(LogLimits::default()).await;
@@ -88,6 +90,7 @@ async fn reconnecting_does_not_reset_the_time() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_follower_that_is_idle_absent_or_just_back_is_not_stuck() {
     let (mut group, log, _guard) = start(LogLimits::default()).await;
     group.run(ms(30_000)).await;
@@ -240,6 +243,7 @@ async fn a_disk_that_is_nearly_full_now_and_then_does_not_flood_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_state_machine_that_hangs_at_every_entry_does_not_flood_the_log() {
     let (mut group, log, _guard) = start(LogLimits::default()).await;
     let mut applied = group.nodes.get_mut(&3).unwrap().applied(0);

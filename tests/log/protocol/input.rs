@@ -75,6 +75,7 @@ fn is_sound(mut node: One, lie: &RaftMessage<u64>) {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn no_append_message_corrupts_a_follower() {
     let start = follower();
     let batches: Vec<Option<Batch>> = numbers(1..=7)
@@ -152,6 +153,7 @@ fn an_invalid_append_is_counted_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn no_snapshot_message_corrupts_a_follower() {
     let start = follower();
     let data = Bytes::from_static(b"123456789");

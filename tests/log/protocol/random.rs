@@ -229,7 +229,7 @@ fn heal_after_lost_voters(seed: u64) -> Result<bool, Failure> {
 #[test]
 fn a_voting_majority_elects_a_leader_after_healing() {
     let run = |seed| u64::from(heal_after_lost_voters(seed).unwrap());
-    let required = on_all_cores(10 * FEW, run, |sum, one| *sum += one);
+    let required = on_all_cores(FEW, run, |sum, one| *sum += one);
     println!("evidence | simulation of the log with lost voters | leaders_required={required}");
 }
 

@@ -125,6 +125,7 @@ fn a_standby_that_lags_takes_over_from_a_tie_breaker() -> Result<(), Failure> {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn two_standbys_that_catch_up_together_do_not_split_the_votes() -> Result<(), Failure> {
     for seed in seeds(40) {
         let mut cluster = nodes(2, 5).build(seed)?;

@@ -218,7 +218,6 @@ async fn only_the_certificate_of_a_listed_node_admits_an_operator() {
     admin(config("a")).backup(&file).await.unwrap();
 }
 
-/// The mesh of a `Raft` treats an operator as that of a node of 0.2.0 does.
 #[tokio::test]
 async fn a_node_that_serves_no_operators_is_named_and_keeps_running() {
     let site = Site::new(&["a"]);
@@ -230,7 +229,10 @@ async fn a_node_that_serves_no_operators_is_named_and_keeps_running() {
     tokio::spawn(applying);
     tokio::spawn(raft.connect(mesh).unwrap().run(pending::<()>()));
     let error = admin(config).status().await.unwrap_err();
-    assert!(error.to_string().contains("0.2.0 and earlier"), "{error}");
+    assert!(
+        error.to_string().contains("it is a `Replicated`"),
+        "{error}"
+    );
     assert_eq!(handle.with_timeout(PATIENCE).write(1).await, Ok(1));
     let error = handle.status().await.unwrap_err();
     assert!(

@@ -168,6 +168,7 @@ fn an_answer_arrives_unchanged_or_is_unreadable() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_backup_restores_an_equal_state_or_fails_with_the_path_to_the_value() {
     let directory = support::folder::Folder::new();
     for_all_values(8, async |origin| as_state(origin, &directory).await);

@@ -122,6 +122,7 @@ async fn a_new_disk_of_a_restored_cluster_knows_its_founding() {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_compacted_log_still_recognizes_its_backup_without_an_id() {
     if !support::program::in_own_process(256) {
         return;

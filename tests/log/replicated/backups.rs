@@ -258,6 +258,7 @@ async fn a_survivor_without_a_majority_writes_a_stale_backup_that_restores() {
 
 /// The node may load the snapshot itself, or apply the entries that it still has from before the snapshot.
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_restarted_survivor_whose_store_keeps_no_commit_index_has_its_last_snapshot() {
     for limits in [LogLimits::default(), short_log()] {
         let (mut group, [_, id, _], [_, bank, _]) = three::<Bank>(limits).await;

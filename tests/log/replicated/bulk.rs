@@ -125,7 +125,7 @@ struct Network {
     mbit: AtomicU64,
     latency: Duration,
     loss: f64,
-    /// Behaves like the links of a release before 0.3, which need long frames and answer no marks.
+    /// Behaves like the links of a bare `Replication`, which need long frames and answer no marks.
     is_old: AtomicBool,
     /// One bit for each node that receives nothing.
     deaf: AtomicU64,
@@ -205,6 +205,7 @@ async fn write_at_20_mbit(nodes: u64, through: &[usize], count: usize, len: usiz
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn the_largest_write_costs_no_lease_at_20_mbit() {
     for nodes in [3, 5] {
         write_at_20_mbit(nodes, &[0], 1, LARGEST).await;
@@ -213,12 +214,14 @@ async fn the_largest_write_costs_no_lease_at_20_mbit() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn large_writes_through_all_followers_cost_no_lease() {
     write_at_20_mbit(3, &[1, 2], 1, LARGEST).await;
     write_at_20_mbit(5, &[1, 2, 3, 4], 1, LARGEST).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_flood_of_small_writes_costs_no_lease() {
     write_at_20_mbit(3, &[0], 1_000, 2_000).await;
     write_at_20_mbit(5, &[0], 1_000, 2_000).await;
@@ -262,6 +265,7 @@ async fn check_at_20_mbit(nodes: u64, earlier: u64, count: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn the_check_of_large_commands_costs_no_lease_while_releases_differ() {
     check_at_20_mbit(3, 0b011, 3).await;
 }
@@ -285,6 +289,7 @@ async fn a_large_command_is_checked_over_a_transport_that_loses_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_member_of_another_release_that_has_missed_a_large_command_checks_later_ones() {
     let network = Network {
         earlier: 0b11000,

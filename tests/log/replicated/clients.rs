@@ -33,6 +33,7 @@ pub(super) fn client<'a, T: StateMachine>(
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_client_writes_once_and_reads_through_the_loss_of_the_leader() {
     if !support::program::in_own_process(256) {
         return;

@@ -155,6 +155,7 @@ async fn commands_continue_while_a_copy_is_encoded_for_a_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_new_leader_compares_the_replicas_while_earlier_digests_are_still_computed() {
     let (log, _guard) = listen(Level::WARN);
     let controls = CONTROLS.with(Arc::clone);

@@ -114,7 +114,7 @@ mod limit {
     const KEPT: usize = 64;
     const FULL: usize = 72;
 
-    /// The requests of 0.1.4.
+    /// The first two kinds of requests.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     enum Request {
         Open,
@@ -124,8 +124,7 @@ mod limit {
 
     impl Socket {
         async fn request(&mut self, request: &Request) {
-            let bytes = postcard::to_vec(request).unwrap();
-            self.send(&bytes).await;
+            self.send_request(&postcard::to_vec(request).unwrap()).await;
         }
 
         async fn outcome(&mut self) -> Outcome {
@@ -170,6 +169,7 @@ mod limit {
     }
 
     #[tokio::test]
+    #[ignore = "second level: `tests/long` runs it"]
     async fn more_clients_than_connections_are_all_served_once() {
         if in_own_process(256) {
             support::clock::ignore_stalls();
@@ -197,6 +197,7 @@ mod limit {
     }
 
     #[tokio::test]
+    #[ignore = "second level: `tests/long` runs it"]
     async fn a_request_that_races_with_the_close_of_its_connection_is_told_that_it_had_no_effect() {
         if !in_own_process(256) {
             return;
@@ -208,7 +209,7 @@ mod limit {
             let mut others = connect(address, FULL).await;
             let error = oldest.ask(&write(session, 2)).await.unwrap_err();
             assert!(matches!(error, RequestError::Unavailable(_)), "{error}");
-            // A client of 0.1.4 would use the connection again if it found no further bytes.
+            // A client would use the connection again if it found no further bytes.
             assert_eq!(oldest.outcome().await, Err(error));
             drop(oldest);
             // The session outlives its connection.
@@ -220,6 +221,7 @@ mod limit {
     }
 
     #[tokio::test]
+    #[ignore = "second level: `tests/long` runs it"]
     async fn connections_without_the_secret_displace_nobody() {
         if !in_own_process(256) {
             return;
@@ -241,6 +243,7 @@ mod limit {
     }
 
     #[tokio::test]
+    #[ignore = "second level: `tests/long` runs it"]
     async fn a_node_is_full_only_while_its_clients_wait_and_says_so() {
         if !in_own_process(256) {
             return;

@@ -41,6 +41,7 @@ async fn restored(folder: &Path, backup: &Path) -> Running {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_node_with_deleted_files_warns_acknowledges_nothing_and_can_be_backed_up() {
     if !support::program::in_own_process(256) {
         return;

@@ -85,6 +85,7 @@ async fn clients_get_ten_seconds_to_renew_their_entries_after_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn entries_expire_although_each_term_lasts_only_twelve_seconds() {
     let (mut group, ids, handles) = super::three::<Logins>(streamraft::raft::LogLimits::default()).await;
     for (id, logins) in ids.iter().zip(handles.clone()) {

@@ -250,6 +250,7 @@ async fn an_appended_write_reports_what_the_successor_did_with_it() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn an_appended_write_is_unknown_after_a_long_cut_or_a_snapshot() {
     for cause in ["no result within", "caught up from a snapshot"] {
         let mut cluster = Cluster::new().await;

@@ -61,7 +61,7 @@ pub(super) fn deliver(group: &mut Group, from: u64, to: u64, message: &RaftMessa
     node.log().last().index - before
 }
 
-/// The bytes on the link are counted, because a leader of 0.1.4 appends every copy that arrives.
+/// The bytes on the link are counted, because the leader discards each further copy.
 #[tokio::test(start_paused = true)]
 async fn a_follower_does_not_flood_a_slow_link() {
     // A few writes of each size take longer than the first pause. The lone caller needs one write to measure the link.
@@ -85,7 +85,6 @@ async fn a_follower_does_not_flood_a_slow_link() {
     }
 }
 
-/// A follower of 0.1.4 sends such copies four times a second.
 #[tokio::test(start_paused = true)]
 async fn a_leader_appends_a_copy_only_if_its_sender_may_have_applied_the_first_entry() {
     let (mut group, [leader, follower, third], [_, bank, _]) =

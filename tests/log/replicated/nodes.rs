@@ -109,6 +109,7 @@ async fn one_node_needs_only_a_directory_and_keeps_its_state() {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_node_restarts_right_after_its_task_was_aborted_during_writes() {
     if !support::program::in_own_process(256) {
         return;

@@ -162,6 +162,7 @@ fn routine(count: usize, bytes: usize, burst: u64, episode: Episode) -> Vec<Step
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_log_is_purged_although_no_run_of_its_node_fills_it() {
     check(
         0,
@@ -170,13 +171,14 @@ fn a_log_is_purged_although_no_run_of_its_node_fills_it() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn one_leader_forgets_all_the_nodes_that_were_replaced() {
     let episode = Episode::Replacement { has_crashed: false };
     check(0, &routine(12, 0, 200, episode));
 }
 
 #[test]
-#[ignore = "second level: `tests/long` runs it"]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn random_pasts_leave_no_trace() {
     let run = |seed| {
         let past = random_past(seed);

@@ -301,6 +301,7 @@ async fn a_removal_is_logged_only_when_it_would_survive_the_loss_of_the_leader()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn another_node_may_go_as_soon_as_a_node_with_a_new_disk_is_ready() {
     for (flush_time, next) in [(0, 0), (0, 1), (30, 0), (30, 1), (300, 1)] {
         let (mut group, ids, _banks) = three::<Bank>(LogLimits::default()).await;
@@ -418,6 +419,7 @@ async fn assert_behind(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_follower_behind_a_slow_link_is_not_ready_until_it_has_caught_up() {
     // With a short log, the follower is sent snapshots instead of entries.
     for limits in [LogLimits::default(), short_log()] {
@@ -432,6 +434,7 @@ async fn a_follower_behind_a_slow_link_is_not_ready_until_it_has_caught_up() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_follower_with_a_full_disk_is_not_ready_once_it_falls_behind() {
     let limits = LogLimits::default()
         .proposal(32 << 10)
@@ -472,6 +475,7 @@ async fn paced(applying: impl Future<Output = ()>, is_slow: bool) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_slow_state_machine_makes_a_follower_unready_but_not_the_leader() {
     for slow_id in [1, 2] {
         let mut group = Group::new(3, LogLimits::default());

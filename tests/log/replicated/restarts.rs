@@ -23,6 +23,7 @@ fn crash(group: &mut Group, id: u64) -> ReplicatedHandle<Bank> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_survivor_replays_what_was_committed_and_nothing_else() {
     for (role, is_stopped) in [(0, false), (0, true), (1, false), (1, true)] {
         let (mut group, ids, banks) = three::<Bank>(LogLimits::default()).await;
@@ -90,6 +91,7 @@ async fn a_replay_ends_before_a_command_that_has_stopped_the_node() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_node_that_has_the_last_copy_of_committed_writes_ends_and_keeps_them() {
     // The new log is shorter or longer than the old one, or begins with a snapshot before the old one's end.
     let cases = [(0, 0), (60, 0), (10, 200_000)];
@@ -195,6 +197,7 @@ async fn a_missing_damaged_or_foreign_commit_file_only_causes_a_warning() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn nodes_take_snapshots_at_different_entries_within_five_times_their_size() {
     // A larger state would be checked on another thread, for which virtual time does not wait.
     const STEP: usize = 13_000;

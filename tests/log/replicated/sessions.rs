@@ -152,6 +152,7 @@ async fn run_minutes(group: &mut Group, minutes: u32) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_sweep_waits_until_an_unreachable_member_has_caught_up() {
     for is_writing in [true, false] {
         let (mut group, [_, bank, at_leader]) = slow_three(short_log()).await;
@@ -220,6 +221,7 @@ async fn a_removal_leaves_a_member_that_returns_by_snapshot_its_minute() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_member_that_serves_clients_keeps_its_session_until_it_restarts() {
     let limits = LogLimits::default();
     let (mut group, [_first, bank, _third]) = slow_three(limits).await;
@@ -312,6 +314,7 @@ async fn the_session_of_a_crashed_node_is_closed_within_twenty_minutes() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn writes_keep_their_order_after_clients_have_evicted_the_session_of_their_node() {
     let (mut group, [_, via, _], [at_leader, bank, _]) = three::<Bank>(LogLimits::default()).await;
     burst(&mut group, &at_leader, 1).await;

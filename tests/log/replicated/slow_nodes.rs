@@ -118,7 +118,7 @@ async fn a_slow_query_runs_once_and_blocks_no_other_client() {
             until(|| began.elapsed() > ms(1_100)).await;
             assert_eq!(QUERIES.load(SeqCst), 1);
             let mut other = Socket::dial(node).await;
-            other.send(&read_request(3)).await;
+            other.send_request(&read_request(3)).await;
             assert!(other.receive().await.windows(3).any(|it| it == b"xxx"));
             IS_RELEASED.store(true, SeqCst);
         });
@@ -137,7 +137,7 @@ async fn a_query_that_waits_for_its_turn_is_answered_before_the_first_write() {
         let mut sockets = Vec::new();
         for _ in 0..9 {
             let mut socket = Socket::dial(node).await;
-            socket.send(&read_request(SLOW)).await;
+            socket.send_request(&read_request(SLOW)).await;
             sockets.push(socket);
         }
         until(|| QUERIES.load(SeqCst) == 8).await;
@@ -229,7 +229,7 @@ async fn more_large_queries_than_connections_leave_room_for_small_requests() {
         for count in 1..=80 {
             let mut socket = Socket::dial(node).await;
             // Asks for 8 MiB, which is more than the kernel buffers.
-            socket.send(&[2, 5, 0xce, 0, 0x80, 0, 0]).await;
+            socket.send_request(&[2, 5, 0xce, 0, 0x80, 0, 0]).await;
             stalled.push(socket);
             until(|| QUERIES.load(SeqCst) >= count.min(20)).await;
             real_pause(20).await;

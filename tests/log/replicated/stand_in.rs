@@ -14,6 +14,7 @@ use crate::ms;
 use crate::node::{Group, Troubled, config};
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_stand_in_keeps_warning_and_writes_wait_for_a_leader() {
     let mut group = Group::default();
     let banks = [1, 2, 3].map(|id| {

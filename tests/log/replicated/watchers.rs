@@ -129,6 +129,7 @@ async fn a_watcher_gets_the_current_reply_and_then_only_changes() {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_watcher_learns_of_an_outage_and_never_goes_back() {
     if !in_own_process(256) {
         return;
@@ -259,6 +260,7 @@ async fn a_watcher_leaves_a_node_that_is_cut_off_from_its_peers() {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn parked_watchers_run_no_queries_and_hold_up_no_write() {
     if !in_own_process(256) {
         return;
@@ -290,6 +292,7 @@ async fn parked_watchers_run_no_queries_and_hold_up_no_write() {
 
 #[cfg(unix)] // Only Unix has a limit of open files. With 256 of them, a node takes 48 watchers.
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_crowd_of_watchers_leaves_connections_for_writes() {
     if !in_own_process(256) {
         return;
@@ -395,7 +398,7 @@ async fn one_poll_gets_several_changes_but_at_most_sixteen() {
         while replies < 2 && Instant::now() < deadline {
             replies = 0;
             counter.write(0).await.unwrap();
-            node.send(&poll_request(FOLLOW, None)).await;
+            node.send_request(&poll_request(FOLLOW, None)).await;
             while let Some(reply) = receive_reply(&mut node).await {
                 assert_eq!(reply, [0x81, 0, replies]);
                 replies += 1;
@@ -447,15 +450,15 @@ async fn polls_and_their_responses_keep_their_format() {
     with_counter(async |address, _| {
         let mut node = Socket::dial(address).await;
         let poll = |seen| poll_request(WATCH, seen);
-        node.send(&poll(None)).await;
+        node.send_request(&poll(None)).await;
         let changed = node.receive().await;
         let tag = u64::from_le_bytes(*changed.last_chunk().unwrap());
-        node.send(&poll(Some(tag))).await;
+        node.send_request(&poll(Some(tag))).await;
         let exchanges = [poll(None), changed, poll(Some(tag)), node.receive().await];
         support::sample::assert_sample("payloads/watch.hex", &exchanges.concat());
 
         let follow = poll_request(FOLLOW, None);
-        node.send(&follow).await;
+        node.send_request(&follow).await;
         let exchange = [follow, node.receive().await, node.receive().await];
         support::sample::assert_sample("payloads/follow.hex", &exchange.concat());
     })

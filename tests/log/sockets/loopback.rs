@@ -156,6 +156,7 @@ pub(crate) async fn fill(
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn three_nodes_replace_a_killed_leader_and_let_it_rejoin() {
     let folder = Folder::new();
     let (mut nodes, addrs) = three(&folder, |id| mesh(id, &BTreeMap::new())).await;

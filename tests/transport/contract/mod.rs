@@ -16,16 +16,22 @@ mod sinks;
 mod stopping;
 mod wrapper;
 
+use std::pin::Pin;
+
 /// Runs a check on virtual time.
 fn run<T>(check: impl Future<Output = T>) -> T {
+    // Otherwise tokio's scheduler would be compiled again for each check.
+    let check: Pin<Box<dyn Future<Output = T>>> = Box::pin(check);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build();
     runtime.unwrap().block_on(check)
 }
 
+/// An attribute before the name applies to the checks that run several seeds.
 macro_rules! checklist {
-    ($module:ident, $kind:ident, $number:literal) => {
+    ($(#[$seeded:meta])? $module:ident, $kind:ident, $number:literal) => {
         checklist!(
+            [$($seeded)?]
             $module,
             $kind,
             $number,
@@ -55,7 +61,7 @@ macro_rules! checklist {
             ]
         );
     };
-    ($module:ident, $kind:ident, $number:literal, alone: [$($alone:ident),*], driven: [$($driven:ident),*]) => {
+    ([$($seeded:meta)?] $module:ident, $kind:ident, $number:literal, alone: [$($alone:ident),*], driven: [$($driven:ident),*]) => {
         mod $module {
             use super::drivers::Driver;
             use super::kinds::$kind;
@@ -75,6 +81,7 @@ macro_rules! checklist {
             })*
 
             #[test]
+            $(#[$seeded])?
             fn a_faulty_transport_is_survived_and_explained_in_a_short_log() {
                 for seed in support::seeds::seeds(faults::CASES) {
                     run(faults::survives_and_explains::<$kind>(seed, $number));
@@ -82,6 +89,7 @@ macro_rules! checklist {
             }
 
             #[test]
+            $(#[$seeded])?
             fn a_healthy_majority_keeps_its_leader_over_any_sink() {
                 for seed in support::seeds::seeds(sinks::CASES) {
                     run(sinks::a_healthy_majority_keeps_its_leader::<$kind>(seed, $number));
@@ -144,6 +152,11 @@ stopping! {
 
 checklist!(plain, Plain, 0);
 checklist!(durable, WithStore, 1);
-checklist!(register, WithRegister, 2);
+checklist!(
+    #[ignore = "second level: `tests/long` runs it"]
+    register,
+    WithRegister,
+    2
+);
 checklist!(groups, Grouped, 3);
 checklist!(log, WithLog, 4);

@@ -93,6 +93,7 @@ async fn an_election_fails_over() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_log_fails_over() {
     let create = |config| {
         let node = Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap();
@@ -102,6 +103,7 @@ async fn a_log_fails_over() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn groups_fail_over() {
     let create = |config: Config<u64>| {
         let mut node = Groups::new(&config).unwrap();

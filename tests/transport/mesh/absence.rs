@@ -171,6 +171,7 @@ async fn rolling_restarts_and_port_scans_cause_no_warning() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn connections_that_keep_closing_are_reported_at_growing_intervals() {
     for millis in [60, 1_500] {
         with_each_kind(Level::WARN, async |mut network, log| {

@@ -299,6 +299,7 @@ async fn a_living_process_announces_every_connection_that_it_closes() {
 /// reset the connection.
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn dropping_a_mesh_resets_a_full_connection() {
     let mut net = Net::of([builder(1).listener(narrow()).no_proxies()]);
     net.0[0].mesh.insert_peer(2, "127.0.0.1:1");

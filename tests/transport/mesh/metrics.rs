@@ -130,11 +130,13 @@ async fn the_gauges_follow_two_crashes_under_forward() {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn the_gauges_follow_two_crashes_under_select() {
     lose_two_leaders(with_select).await;
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn the_gauges_follow_two_crashes_under_over() {
     lose_two_leaders(with_over).await;
 }

@@ -325,6 +325,7 @@ async fn forgotten_connections_are_replaced_before_the_lease_ends() {
 
 /// Two followers exchange nothing while there is a leader, so they have not noticed that their connection is lost.
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_leader_is_replaced_although_its_followers_have_lost_their_connection() {
     for (kind, start) in KINDS {
         for hands_over in [true, false] {
@@ -530,6 +531,7 @@ async fn durable_cluster(network: &Network) -> ([MemoryStore<u64>; 3], [Process;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_copy_of_a_running_node_is_shut_out_and_says_why() {
     for (offset, has_rare_heartbeats) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
         let (log, _guard) = support::traces::listen(tracing::Level::WARN);

@@ -3,6 +3,7 @@
 use crate::mesh::net::*;
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_peer_that_never_reads_cannot_fill_memory_or_block_others() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -58,6 +58,7 @@ async fn a_stalled_tls_handshake_times_out() {
 /// A restarted peer has sent its first part of the handshake, and its answer is on its way. Meanwhile strangers
 /// connect: almost as many as may be pending that begin a valid handshake, and any number that send nothing useful.
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_peer_finishes_its_tls_handshake_despite_many_strangers() {
     if !support::program::in_own_process(256) {
         return;

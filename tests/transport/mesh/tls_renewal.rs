@@ -67,6 +67,7 @@ fn start(tls: MeshTls) -> SocketAddr {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn under_forward_a_peer_reconnects_after_the_old_certificate_has_expired() {
     let files = Files::new();
     // Certificates expire by wall-clock time, so a slow host needs a longer lifetime for its first connection.

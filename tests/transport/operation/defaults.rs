@@ -123,6 +123,7 @@ async fn a_handover_waits_for_the_item_in_progress() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_node_is_unfit_from_the_loss_of_its_last_job_until_another_starts() {
     let orders = |term: Term<u64>| term.gate(stream::repeat(())).then(|_| sleep(SECOND));
     for (panics, has_other_job) in [(true, false), (false, false), (true, true), (false, true)] {

@@ -47,6 +47,7 @@ fn advice(log: &Log, setting: &str) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn the_second_dropout_names_a_lease_that_bridges_it() {
     for (kind, hits_all, length) in [
         (Kind::Votes, true, 450),

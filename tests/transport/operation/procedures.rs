@@ -19,7 +19,17 @@ enum Rule {
 
 #[test]
 fn removed_nodes_can_be_switched_off_when_the_wait_ends() {
-    for seed in seeds(40) {
+    switch_off_when_the_wait_ends(seeds(2));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn the_wait_for_voters_suffices_with_further_seeds() {
+    switch_off_when_the_wait_ends(seeds(40).skip(2));
+}
+
+fn switch_off_when_the_wait_ends(seeds: impl Iterator<Item = u64>) {
+    for seed in seeds {
         for kind in [Kind::Votes, Kind::Witness, Kind::Log] {
             assert_eq!(run(kind, seed, Rule::WaitForVoters), Ok(()), "{kind:?}");
         }
@@ -27,6 +37,7 @@ fn removed_nodes_can_be_switched_off_when_the_wait_ends() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn watching_the_state_instead_can_lose_the_majority() {
     let mut failures = (0..300).filter_map(|seed| run(Kind::Votes, seed, Rule::WatchState).err());
     assert!(failures.any(|failure| failure.starts_with("no leader of")));

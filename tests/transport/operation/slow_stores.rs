@@ -106,6 +106,7 @@ async fn one_slow_save_is_reported_only_if_it_costs_the_lease() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn each_node_on_a_throttled_volume_names_its_store_in_a_short_log() {
     for millis in [600, 1_500] {
         let (log, _guard) = listen(Level::WARN);

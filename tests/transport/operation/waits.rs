@@ -155,6 +155,7 @@ async fn a_new_node_that_never_gets_its_vote_reports_the_cancelled_change() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_heartbeat_in_flight_does_not_confirm_outdated_voters() {
     for phase in 0..10 {
         let (world, leader, rest) = World::stable(Kind::Votes, 3).await;

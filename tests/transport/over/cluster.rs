@@ -185,6 +185,7 @@ async fn a_leader_that_is_dropped_hands_over() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn nodes_that_restart_from_their_disks_never_vote_twice() {
     let mut random = 1_u64;
     let mut draw = |below: u64| {

@@ -76,6 +76,7 @@ fn history(dialer_seed: u64) -> Vec<Entry> {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_run_replays_from_its_seeds() {
     let first = history(10);
     assert!(first.iter().any(|it| matches!(

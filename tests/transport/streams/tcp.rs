@@ -65,7 +65,7 @@ mod without_descriptors {
     async fn keeps_a_leader<S, T: AsyncRead + AsyncWrite + Unpin>(
         accept: impl FnOnce(TcpListener) -> S,
     ) where
-        S: Stream<Item = (u16, Connection<T>)>,
+        S: Stream<Item = (u64, Connection<T>)>,
     {
         let (listener, address) = bind().await;
         let last_accepted = Cell::new(0);
@@ -110,12 +110,12 @@ mod without_descriptors {
         }
     }
 
-    type Connection<T> = Framed<T, FrameCodec<Message<u16>>>;
+    type Connection<T> = Framed<T, FrameCodec<Message<u64>>>;
 
     async fn greet<T: AsyncRead + AsyncWrite + Unpin>(
-        me: u16,
+        me: u64,
         socket: T,
-    ) -> Result<(u16, Connection<T>), CodecError> {
+    ) -> Result<(u64, Connection<T>), CodecError> {
         let (peer, framed) = Hello::new("", me).handshake(socket).await?;
         Ok((peer, framed.map_codec(FrameCodec::new)))
     }

@@ -48,6 +48,7 @@ impl World for Client<u64> {
 const VALUE: &[u8] = &[7; 1_000];
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn no_future_of_a_client_blocks_anyone() {
     let rows = [
         row("propose", 40, |client: Client<u64>| async move {
@@ -120,6 +121,7 @@ impl World for InSession {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn no_future_of_a_session_or_a_leader_finder_blocks_anyone() {
     let rows = [
         row("Client::session", 40, |it: InSession| async move {
@@ -184,6 +186,7 @@ async fn a_session_has_room_for_one_more_call_beside_32_buffered_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_session_that_is_full_of_parked_calls_refuses_the_next_one_and_says_why() {
     let (log, _guard) = support::traces::listen(tracing::Level::WARN);
     for (width, further, is_remote) in [(64, 1, false), (100, 1, true), (8, 80, false)] {

@@ -81,6 +81,7 @@ impl World for Share {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn no_future_or_stream_of_a_leadership_blocks_a_request_or_a_handover() {
     let rows = [
         row("Leadership as a stream", 3, |it: Share| async move {

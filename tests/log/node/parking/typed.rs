@@ -60,6 +60,7 @@ impl World for Handle {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn no_future_or_stream_of_a_typed_handle_blocks_anyone() {
     let rows = [
         row("changes", 40, |list: Handle| async move {

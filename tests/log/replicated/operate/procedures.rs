@@ -52,6 +52,7 @@ fn of_any_peer_list<B: Kind>() -> Vec<(&'static str, Procedure<B>)> {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn every_procedure_of_the_guide_completes_and_loses_nothing() {
     if !support::program::in_own_process(4_096) {
         return;

@@ -25,25 +25,29 @@ const ONE: &[Driver] = &[Driver::Forward];
 
 /// The first checks run on all kinds, and each further list on the kinds that follow it.
 macro_rules! table {
-    ($all:tt $($own:tt on [$($kind:ident = $setup:expr,)*])*) => {
+    ($all:tt $($own:tt on [$($(#[$level:meta])? $kind:ident = $setup:expr,)*])*) => {
         $($(mod $kind {
             use super::*;
 
-            checks!($setup, $all);
-            checks!($setup, $own);
+            checks!([$($level)?], $setup, $all);
+            checks!([$($level)?], $setup, $own);
         })*)*
     };
 }
 
 macro_rules! checks {
-    ($setup:expr, [$($module:ident::$check:ident: $drivers:ident,)*]) => {
-        $(#[test]
+    ($level:tt, $setup:expr, [$($module:ident::$check:ident: $drivers:ident,)*]) => {
+        $(checks!($level, $setup, $module::$check: $drivers);)*
+    };
+    ([$($level:meta)?], $setup:expr, $module:ident::$check:ident: $drivers:ident) => {
+        #[test]
+        $(#[$level])?
         fn $check() {
             for &driver in $drivers {
                 println!("{driver:?}");
                 run($module::$check($setup(driver)));
             }
-        })*
+        }
     };
 }
 
@@ -94,6 +98,7 @@ table! {
         plain = Setup::of::<Plain>,
         durable = Setup::of::<WithStore>,
         witnessed = Setup::with_witness,
+        #[ignore = "second level: `tests/long` runs it"]
         register = Setup::of::<WithRegister>,
         groups = Setup::of::<Grouped>,
         log = Setup::of::<WithLog>,
@@ -106,6 +111,7 @@ table! {
         consumers::a_consumer_that_panics_on_a_share_is_reported_and_moves_nothing: ONE,
     ]
     on [
+        #[ignore = "second level: `tests/long` runs it"]
         share = Setup::with_share,
     ]
 }

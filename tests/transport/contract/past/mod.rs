@@ -169,7 +169,13 @@ fn short_pasts_leave_no_trace() {
     }
     let layouts = BTreeSet::from(DEFAULT_SEEDS.map(|seed| Plan::random(seed).layout));
     assert_eq!(layouts, Layout::ALL.into(), "choose new default seeds");
-    check_seeds(DEFAULT_SEEDS);
+    check_seeds(DEFAULT_SEEDS.into_iter().take(1));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn each_layout_passes_after_a_short_past() {
+    check_seeds(DEFAULT_SEEDS.into_iter().skip(1));
 }
 
 /// Some probes need an hour of virtual time, so no short plan has them.

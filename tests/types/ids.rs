@@ -27,7 +27,7 @@ use support::traces::listen;
 use tokio_util::codec::{Decoder, Encoder};
 use tracing::Level;
 
-use crate::formats::values::Any;
+use crate::values::Any;
 
 /// An id whose type allows both usable and unusable values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

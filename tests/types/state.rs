@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use streamraft::raft::{LogLimits, LogStore, Session, SessionLimits, Sessions};
 use support::sample::{assert_sample, sample};
 
+use crate::group::Group;
 use crate::ms;
-use crate::node::Group;
 
 trait State: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static {}
 impl<T: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static> State for T {}

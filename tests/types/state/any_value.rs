@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use support::seeds::seeds;
 
 use super::{restore, try_snapshot};
-use crate::formats::values::Any;
+use crate::values::Any;
 
 thread_local! {
     /// The values and errors that a [`Watched`] has been given, other than its own text.

@@ -33,6 +33,9 @@ jobs:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.stage }}
       - if: matrix.stage == 'compat' || matrix.stage == 'servers'
         uses: mamba-org/setup-micromamba@v3
         with:
@@ -51,6 +54,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
+      - uses: Swatinem/rust-cache@v2
       - run: cargo test --locked --no-fail-fast
 
   advisories:

@@ -1,4 +1,4 @@
-//! What an election remembers for its warnings, including their rate limits. No protocol rule reads it.
+//! The state behind the warnings of an election, including their rate limits. No protocol rule reads it.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -41,7 +41,7 @@ impl dyn State {
 /// A state, and the names of the fields with data that its type has dropped.
 type Decoded = Result<(Box<dyn State>, Vec<String>), String>;
 
-/// What a [`StateMachine`] can do without a value.
+/// The operations of a [`StateMachine`] type that need no instance of it.
 pub(super) struct StateType {
     pub(super) id: TypeId,
     pub(super) rules: u32,

@@ -25,7 +25,7 @@ impl Reading {
         (self.date).saturating_add(u64::try_from(age).unwrap_or(u64::MAX))
     }
 
-    pub(super) fn is_fresh(self, now: Instant) -> bool {
+    pub(crate) fn is_fresh(self, now: Instant) -> bool {
         now.saturating_duration_since(self.at) < MAX_AGE
     }
 }
@@ -73,16 +73,16 @@ pub(crate) struct Readings {
 }
 
 impl Readings {
-    /// Judges the date `own` of this host, and keeps the result in `previous`.
+    /// Judges the date `own` of this host, and keeps it in `previous` if it counts.
     ///
-    /// The schedule's previous date counts as a reading, which breaks the tie between two replicas.
+    /// That date is a reading too, which breaks the tie between two replicas.
     pub(crate) fn judge(&self, now: Instant, own: u64, previous: &mut Option<Reading>) -> Verdict {
         let fresh = self.reports.iter().filter(|it| it.is_fresh(now));
         let readings = fresh.chain(&*previous).map(|it| it.advanced(now));
         let awaited = self.awaited.filter(|(_, until)| now < *until);
         let verdict = decide(own, readings, awaited.map_or(0, |(count, _)| count));
-        // An undecided date would confirm itself at the next call.
-        if let Verdict::Own(date) | Verdict::Overruled(date) = verdict {
+        // Any other date comes from a report, or is in doubt. It would confirm itself at the next call.
+        if let Verdict::Own(date) = verdict {
             *previous = Some(Reading { date, at: now });
         }
         verdict
@@ -176,8 +176,22 @@ mod tests {
         assert_eq!(readings.judge(after(1_000), AHEAD, &mut None), Own(AHEAD));
         readings.reports = vec![report; 2];
         assert_eq!(judge(&readings, 500), Overruled(NOW + 500));
-        readings.reports.pop();
         assert_eq!(judge(&readings, 9_999), Overruled(NOW + 9_999));
         assert_eq!(judge(&readings, 10_000), Own(AHEAD));
+    }
+
+    #[test]
+    fn one_report_overrules_only_a_clock_that_has_agreed_with_it() {
+        let at = Instant::now();
+        let report = Reading { date: NOW, at };
+        for (mut previous, verdict) in [(None, Own(AHEAD)), (Some(report), Overruled(NOW))] {
+            let mut readings = Readings::default();
+            readings.reports.resize(2, report);
+            assert_eq!(readings.judge(at, AHEAD, &mut previous), Overruled(NOW));
+            readings.reports.pop();
+            for _ in 0..2 {
+                assert_eq!(readings.judge(at, AHEAD, &mut previous), verdict);
+            }
+        }
     }
 }

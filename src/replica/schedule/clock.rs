@@ -67,7 +67,7 @@ impl Clock {
         self.source = source;
     }
 
-    /// This host's date. Unlike [`date`](Self::date), it does not become the schedule's previous date, so a follower may ask for it.
+    /// This host's date. Unlike [`date`](Self::date), it does not become a reading, so a follower may ask for it.
     pub(super) fn own(&self) -> u64 {
         read(&self.source)
     }

@@ -13,7 +13,7 @@ use crate::types::id::Id;
 /// - No time runs again while the register has it, or twice in a schedule that is "at most once".
 /// - No time runs that lies before its calendar came into force.
 /// - A schedule that runs each time at least once skips none while its calendar stays, even if the register loses its value.
-/// - No leader goes by a date that is ahead of two other readings.
+/// - No leader goes by a date that is ahead of two other readings, or lets one reading overrule its clock.
 /// - A replica that finds that the register has lost its watermarks puts them back, and adds none that the register never had.
 #[derive(Debug)]
 pub(in crate::sim) struct RunsKept<I> {
@@ -169,6 +169,9 @@ impl<I: Id> Invariant<Node<I>> for RunsKept<I> {
             return Err(format!(
                 "{node:?} goes by {date}, but its readings allow only {limit}"
             ));
+        }
+        if let Some(date) = replica.clock.as_ref().and_then(|it| it.unconfirmed) {
+            return Err(format!("one reading has imposed {date} on {node:?}"));
         }
         let election = &replica.election;
         // This replica has read the first record after a deletion, and has nothing more to do about it.

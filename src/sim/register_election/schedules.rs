@@ -17,10 +17,12 @@ pub(in crate::sim) struct Clock<I> {
     previous: Option<Reading>,
     /// For the invariant: the last report that each replica has delivered, and whether it was a standby then.
     delivered: BTreeMap<I, (Reading, bool)>,
-    /// The date by which the schedules last went.
+    /// The last date of its own clock by which the schedules went.
     used: Option<Reading>,
     /// A date by which they went although the rule forbids it, and the latest date that it allows.
     pub(in crate::sim) too_early: Option<(u64, u64)>,
+    /// A date by which they went instead of its own, although fewer than two clocks have given a reading.
+    pub(in crate::sim) unconfirmed: Option<u64>,
 }
 
 impl<I: Id> Clock<I> {
@@ -31,6 +33,7 @@ impl<I: Id> Clock<I> {
             delivered: BTreeMap::new(),
             used: None,
             too_early: None,
+            unconfirmed: None,
         }
     }
 
@@ -66,7 +69,12 @@ impl<I: Id> Clock<I> {
         if witnesses.count() + self.used.iter().count() >= 2 && Some(date) > limit {
             self.too_early = limit.map(|limit| (date, limit));
         }
-        self.used = Some(Reading { date, at: now });
+        let fresh = self.delivered.values().filter(|it| it.0.is_fresh(now));
+        if date == own {
+            self.used = Some(Reading { date, at: now });
+        } else if fresh.count() + self.used.iter().count() < 2 {
+            self.unconfirmed = Some(date);
+        }
         Some(date)
     }
 }

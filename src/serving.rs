@@ -29,7 +29,7 @@ pub(crate) struct Serving {
     pub(crate) held_states: Arc<()>,
     /// Has a receiver for each write-behind state that is in memory.
     pub(crate) open_states: watch::Sender<()>,
-    /// A state was dropped with unsaved changes. `Replica::run` resets this when a stop begins.
+    /// A state was dropped that had been used since its last save. `Replica::run` resets this when a stop begins.
     pub(crate) has_lost_changes: AtomicBool,
 }
 

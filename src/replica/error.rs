@@ -28,6 +28,7 @@ pub enum ReplicaError {
     /// The peers have shut this replica out, because another live process has its id.
     Duplicate(MeshError),
     /// The replica has stopped without saving a [write-behind state](crate::guide::divide_work#write-behind) that was used since its last save.
+    /// Changes may be lost. A guard does not show whether its holder has only read the state.
     Unsaved,
 }
 
@@ -41,7 +42,7 @@ impl fmt::Display for ReplicaError {
             Self::Duplicate(error) => error.fmt(f),
             Self::Log(error) => error.fmt(f),
             Self::Unsaved => f.write_str(
-                "the replica has stopped without saving its state, so the changes since the last save are lost: its log names the cause",
+                "the replica has stopped without saving its state, which was used since the last save, so changes may be lost: its log names the cause",
             ),
         }
     }

@@ -61,7 +61,7 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the vote cannot be saved. Exit the process and let the platform restart it. After [`ReplicaError::Duplicate`], an
-    /// operator must move the data aside first. [`ReplicaError::Unsaved`] means that the stop has dropped changes of a write-behind state.
+    /// operator must move the data aside first. [`ReplicaError::Unsaved`] means that the stop may have dropped changes of a write-behind state.
     ///
     /// # Panics
     /// Resumes the panic if `job` panics. The replica gives up leadership first, so that its successor does not have to

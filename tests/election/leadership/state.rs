@@ -408,7 +408,7 @@ async fn a_state_counts_as_used_until_a_save_has_begun_after_its_last_guard_and_
             manual.revoke();
         })
         .await;
-        let counts = ["are lost", "no request or job had used it"].map(|it| log.count(it));
+        let counts = ["may be lost", "no request or job had used it"].map(|it| log.count(it));
         assert_eq!(counts, [losses, 1 - losses], "{:#?}", log.lines());
     }
 }

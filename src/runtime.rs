@@ -1,6 +1,7 @@
 //! The services that a driver takes from tokio and the operating system: time, randomness, threads, wakeups and cryptography.
 
 pub(crate) mod blocking;
+pub(crate) mod caller;
 pub(crate) mod clock;
 #[cfg(any(feature = "file", feature = "tls"))]
 pub(crate) mod credentials;
@@ -9,6 +10,7 @@ pub(crate) mod crypto;
 pub(crate) mod flag;
 pub(crate) mod home;
 pub(crate) mod request_queue;
+mod ticker;
 
 /// Reads a switch in a setting, in the spellings that people use. `str::parse` would refuse `yes`.
 #[cfg(any(

@@ -84,11 +84,6 @@ pub(crate) fn with_context<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
 }
 
 /// Lets blocking work wait. Never call it in a future.
-#[cfg(any(
-    feature = "file",
-    feature = "raft-redb",
-    all(feature = "process", target_os = "linux")
-))]
 #[expect(clippy::disallowed_methods, reason = "the home of blocking work")]
 pub(crate) fn pause(time: std::time::Duration) {
     thread::sleep(time);

@@ -85,9 +85,9 @@ impl Clone for UntypedHandle {
 impl UntypedHandle {
     pub(super) fn new(shared: Shared) -> Self {
         Self {
+            fence: Fence::new(&shared.leadership),
             shared: Arc::new(shared),
             timeout: DEFAULT_TIMEOUT,
-            fence: Fence::OfCaller(None),
             admin: None,
         }
     }

@@ -1,9 +1,9 @@
 //! A node in its owner's loop: calls that wait for it, the end of its input, jobs that finish, and what its log blames.
 
 use std::cell::Cell;
-use std::io;
 use std::pin::pin;
 use std::time::Duration;
+use std::{io, panic, thread};
 
 use futures::channel::{mpsc, oneshot};
 use futures::future::{join, pending, select_all};
@@ -108,19 +108,49 @@ async fn neither_a_slow_start_nor_a_frozen_process_fails_a_call() {
     assert_eq!(frozen.await.unwrap(), Ok(()));
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_caller_outside_a_runtime_gives_up_too() {
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_call_gives_up_whichever_runtime_is_blocked_or_lacks_timers() {
+    use futures::executor::block_on;
+    let stop = async |handle: NodeHandle<Command<u64>>| handle.send(Command::Stop).await;
+    let new = || tokio::runtime::Builder::new_current_thread();
+    let home = new().enable_time().build().unwrap();
     let mut node = TinyRaft::new(alone()).unwrap().stop_on(pending::<()>());
-    run_for(SECOND, &mut node).await;
-    let handle = node.handle();
-    let caller =
-        std::thread::spawn(move || futures::executor::block_on(handle.send(Command::Stop)));
-    let began = std::time::Instant::now();
-    while !caller.is_finished() {
-        assert!(began.elapsed() < support::PATIENCE);
-        sleep(SECOND).await;
+    home.block_on(async { run_for(MS, &mut node).await });
+    let [outside, untimed, timed, blocking] = [(); 4].map(|()| stop(node.handle()));
+    let (timed_runtime, began) = (new().enable_time().build(), std::time::Instant::now());
+    let callers = [
+        thread::spawn(move || block_on(outside)),
+        thread::spawn(move || new().build().unwrap().block_on(untimed)),
+        thread::spawn(move || timed_runtime.unwrap().block_on(timed)),
+        thread::spawn(move || home.block_on(async { block_on(blocking) })),
+    ];
+    while !callers.iter().all(thread::JoinHandle::is_finished) {
+        assert!(began.elapsed() < 2 * support::PATIENCE);
+        thread::sleep(10 * MS);
     }
-    assert_eq!(caller.join().unwrap(), Err(Error::NotPolled));
+    assert!(began.elapsed() >= 10 * SECOND);
+    let answers = callers.map(|it| it.join().unwrap());
+    assert_eq!(answers, [const { Err(Error::NotPolled) }; 4]);
+}
+
+#[test]
+fn a_call_without_timers_provokes_no_panic_before_the_first_poll() {
+    thread_local!(static PANICS: Cell<u32> = const { Cell::new(0) });
+    let previous = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        PANICS.set(PANICS.get() + 1);
+        previous(info);
+    }));
+    let mut node = TinyRaft::new(alone()).unwrap().stop_on(pending::<()>());
+    let handle = node.handle();
+    let mut call = pin!(handle.send(Command::Stop));
+    let new = tokio::runtime::Builder::new_current_thread;
+    let early = async { futures::poll!(&mut call) };
+    assert!(new().build().unwrap().block_on(early).is_pending());
+    let home = new().enable_time().build().unwrap();
+    let answer = home.block_on(join(call, node.by_ref().count())).0;
+    assert_eq!((answer, PANICS.get()), (Ok(()), 0));
 }
 
 /// Stops the leader by ending its input. Returns whether its job has finished, and for how long no job ran.
@@ -192,14 +222,14 @@ async fn a_leader_whose_input_has_ended_drains_within_its_lease_and_hands_over()
 /// How a consumer of `terms()` treats its term.
 #[derive(Clone, Copy, Debug)]
 enum Work {
+    Waits,
     Finishes,
-    SkipsABadItem,
     FinishesInItsSecondTerm,
+    ExhaustsItsInput,
     StopsEarly,
     LosesItsSource,
-    LeavesASecondGate,
-    PollsForBatches,
     Ticks,
+    ChecksItsTerm,
     IsDroppedBetweenTerms,
     Panics,
 }
@@ -208,51 +238,50 @@ async fn consume(view: Leadership<u64>, node: NodeHandle<Command<u64>>, work: Wo
     let mut terms = view.terms();
     let mut term = terms.next().await.unwrap();
     let items = || stream::iter(0..3);
-    let (good, bad) = (|| Ok(()), || Err(io::Error::other("reset")));
     match work {
-        Work::StopsEarly => return drop(term.gate(items()).next().await),
-        Work::SkipsABadItem => {
-            term.try_gate(stream::iter([bad(), good()])).count().await;
-            return;
+        Work::Waits => {
+            assert_eq!(Some(term.token()), view.token());
+            sleep(2 * SECOND).await;
         }
-        Work::LosesItsSource => {
-            term.try_gate(stream::iter([good(), bad()])).count().await;
-            return;
-        }
+        Work::Finishes | Work::ExhaustsItsInput => drop(term.gate(items()).count().await),
         Work::FinishesInItsSecondTerm => {
             node.send(Command::Transfer(2)).await.unwrap();
             term.gate(stream::pending::<()>()).count().await;
             drop(term);
-            term = terms.next().await.unwrap();
+            drop(terms.next().await.unwrap());
         }
-        Work::LeavesASecondGate => drop(term.gate(items())),
-        Work::PollsForBatches => drop(term.gate(items()).count().await),
+        Work::StopsEarly => drop(term.gate(items()).next().await),
+        Work::LosesItsSource => {
+            let source = stream::iter([Ok(()), Err(io::Error::other("reset"))]);
+            term.try_gate(source).count().await;
+        }
         Work::Ticks => assert!(term.tick(SECOND).await),
-        _ => {}
-    }
-    term.gate(items()).count().await;
-    match work {
+        Work::ChecksItsTerm => assert!(!term.is_ending()),
         Work::IsDroppedBetweenTerms => drop(timeout(SECOND, terms.next()).await),
         Work::Panics => panic!("a bug in the job"),
-        _ => {}
+    }
+    if matches!(work, Work::Finishes | Work::FinishesInItsSecondTerm) {
+        terms.finish();
+        assert!(terms.next().await.is_none());
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "second level: `tests/long` runs it"]
-async fn a_job_that_has_finished_its_input_leaves_its_node_fit_and_any_other_end_does_not() {
+async fn a_job_that_says_it_has_finished_leaves_its_node_fit_and_any_other_end_does_not() {
     use Work::*;
-    let finished = [Finishes, SkipsABadItem, FinishesInItsSecondTerm].map(|it| (it, true));
+    let finished = [Waits, Finishes, FinishesInItsSecondTerm].map(|it| (it, true));
     let dead = [
+        ExhaustsItsInput,
         StopsEarly,
         LosesItsSource,
-        LeavesASecondGate,
-        PollsForBatches,
         Ticks,
+        ChecksItsTerm,
         IsDroppedBetweenTerms,
         Panics,
     ];
     for (work, stays) in finished.into_iter().chain(dead.map(|it| (it, false))) {
+        let (log, _guard) = listen(Level::WARN);
         let (network, mut tasks) = (MemoryNetwork::new(), tokio::task::JoinSet::new());
         let views = [1, 2, 3].map(|id| {
             let node = TinyRaft::new(of_three(id).leader_priority((id == 1).into())).unwrap();
@@ -272,6 +301,8 @@ async fn a_job_that_has_finished_its_input_leaves_its_node_fit_and_any_other_end
         );
         sleep(70 * SECOND).await;
         assert_eq!(views[0].is_leader(), stays, "{work:?}");
+        let is_quiet = matches!(work, Finishes | FinishesInItsSecondTerm);
+        assert_eq!(log.lines().is_empty(), is_quiet, "{work:?}");
     }
 }
 

@@ -62,11 +62,7 @@ impl<S: TryStream, I: Id> Stream for TryGate<S, I> {
     type Item = Result<(Term<I>, S::Ok), S::Error>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let mut gate = self.project().gate;
-        let item = ready!(gate.as_mut().poll_next(cx));
-        if let Some(open) = gate.project().open.as_pin_mut() {
-            *open.project().is_broken = matches!(item, Some((_, Err(_))));
-        }
+        let item = ready!(self.project().gate.poll_next(cx));
         Poll::Ready(item.map(|(mut term, result)| {
             term.has_item = result.is_ok();
             result.map(|item| (term, item))

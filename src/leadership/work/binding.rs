@@ -1,7 +1,8 @@
 //! Binds a job's writes to its term, so that a replaced leader cannot change a replicated state.
 //!
-//! A job [`enter`]s its term for each poll. A handle's [`Fence`] finds that term when `write` is called, and the write then carries a
-//! [`Binding`] to the relay, which appends it only while this node leads that term.
+//! A job [`enter`]s its term for each poll, and so does the future of `write_through`. Other tasks are [holders](super::holders) of a term. A
+//! handle's [`Fence`] finds the term when `write` is called, and the write then carries a [`Binding`] to the relay, which appends it
+//! only while this node leads that term.
 
 #![cfg_attr(
     not(feature = "replicated"),
@@ -27,11 +28,13 @@ pub(crate) struct Job {
     /// The address of the node's `Shared`, which outlives both [`enter`] and the handles that inherit this job.
     node: usize,
     token: Token,
+    /// The work is the future of `write_through`.
+    is_guarded: bool,
 }
 
 impl Job {
     /// The innermost job of this node that the calling thread is in.
-    fn current(node: &Arc<Shared>) -> Option<Self> {
+    pub(super) fn current(node: &Arc<Shared>) -> Option<Self> {
         let is_own = |job: &&Self| job.node == Arc::as_ptr(node).addr();
         let found = ENTERED.try_with(|jobs| jobs.borrow().iter().rfind(is_own).copied());
         found.ok()?
@@ -40,6 +43,16 @@ impl Job {
 
 /// Runs one poll of a job, or its blocking work.
 pub(super) fn enter<R>(node: &Arc<Shared>, token: Token, work: impl FnOnce() -> R) -> R {
+    enter_as(node, token, false, work)
+}
+
+/// Runs one poll of a future that writes under a guard.
+#[cfg(all(feature = "tcp", feature = "file", feature = "register-election"))]
+pub(crate) fn enter_guarded<R>(node: &Arc<Shared>, token: Token, work: impl FnOnce() -> R) -> R {
+    enter_as(node, token, true, work)
+}
+
+fn enter_as<R>(node: &Arc<Shared>, token: Token, is_guarded: bool, work: impl FnOnce() -> R) -> R {
     /// Leaves the job even in a panic, which would otherwise bind all later writes of this thread.
     struct Entered;
 
@@ -52,9 +65,13 @@ pub(super) fn enter<R>(node: &Arc<Shared>, token: Token, work: impl FnOnce() -> 
     if cfg!(not(feature = "replicated")) {
         return work();
     }
-    let node = Arc::as_ptr(node).addr();
+    let job = Job {
+        node: Arc::as_ptr(node).addr(),
+        token,
+        is_guarded,
+    };
     // Both accesses fail while the thread exits.
-    let _ = ENTERED.try_with(|jobs| jobs.borrow_mut().push(Job { node, token }));
+    let _ = ENTERED.try_with(|jobs| jobs.borrow_mut().push(job));
     let _entered = Entered;
     work()
 }
@@ -63,7 +80,8 @@ pub(super) fn enter<R>(node: &Arc<Shared>, token: Token, work: impl FnOnce() -> 
 #[derive(Clone, Debug)]
 pub(crate) enum Fence {
     /// The term of the job that calls `write`. Outside a job, the term of the job that cloned the handle, because a task
-    /// that the job has spawned can outlive that term.
+    /// that the job has spawned can outlive that term. Otherwise a term that the calling task holds. No clone inherits that one,
+    /// because a server in the same task clones its state for each connection.
     OfCaller(Option<Job>),
     During(Arc<Shared>, Token),
     Off,
@@ -78,6 +96,12 @@ pub(crate) enum Refusal {
 }
 
 impl Fence {
+    /// The fence of a node's first handle. From now on, the node tracks which tasks hold its terms.
+    pub(crate) fn new(node: &Shared) -> Self {
+        node.holders.get_or_init(Box::default);
+        Self::OfCaller(None)
+    }
+
     pub(crate) fn during<I>(term: &Term<I>) -> Self {
         Self::During(Arc::clone(&term.shared), term.token)
     }
@@ -93,7 +117,10 @@ impl Fence {
     /// The only term in which `node` may append a write that the calling thread makes now. `None`: any leader may append it.
     pub(crate) fn token(&self, node: &Arc<Shared>) -> Result<Option<Token>, Refusal> {
         match self {
-            Self::OfCaller(job) => Ok(Job::current(node).or(*job).map(|it| it.token)),
+            Self::OfCaller(job) => {
+                let of_job = Job::current(node).or(*job).map(|it| it.token);
+                Ok(of_job.or_else(|| node.holders.get()?.token()))
+            }
             Self::During(owner, token) if Arc::ptr_eq(owner, node) => Ok(Some(*token)),
             // A test runs its job under a `ManualLeadership`, with a state in memory.
             Self::During(owner, token) if matches!(owner.kind, Kind::Manual(..)) => {
@@ -103,6 +130,12 @@ impl Fence {
             Self::During(..) => Err(Refusal::OtherNode),
             Self::Off => Ok(None),
         }
+    }
+
+    /// The term of the guard under which the calling thread polls a write. The argument of `write_through` is made before that call.
+    pub(crate) fn token_of_guard(&self, node: &Arc<Shared>) -> Option<Token> {
+        let job = Job::current(node).filter(|_| matches!(self, Self::OfCaller(_)))?;
+        job.is_guarded.then_some(job.token)
     }
 }
 

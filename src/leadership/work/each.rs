@@ -70,7 +70,7 @@ impl<I: Id> Leadership<I> {
         let mut runs = Runs::new(self, false);
         async move {
             while let Some(term) = runs.next().await {
-                let token = term.token();
+                let token = term.token;
                 let work = Box::pin(async {
                     work(term).await;
                     Outcome(Ok(()))
@@ -121,7 +121,7 @@ impl<I: Id> Leadership<I> {
         let mut runs = Runs::new(self, true);
         async move {
             while let Some(term) = runs.next().await {
-                let token = term.token();
+                let token = term.token;
                 let work = Box::pin(async { Outcome(work(term).await) });
                 runs.attempt(token, work).await;
             }
@@ -158,7 +158,7 @@ impl<I: Id> Leadership<I> {
         let mut runs = Runs::new(self, true);
         Box::pin(async move {
             while let Some(term) = runs.next().await {
-                let token = term.token();
+                let token = term.token;
                 let work = Box::pin(async { Outcome(work(term).await) });
                 runs.attempt(token, work).await;
             }

@@ -13,6 +13,8 @@ use crate::leadership::reports::{Busy, Shared};
 #[derive(Debug, Default)]
 pub(super) struct Run {
     pub(super) attempt: Attempt,
+    /// The work has asked a `Term` for more than its token, so it is more than a wait for the leadership.
+    pub(super) has_used_term: AtomicBool,
     pub(super) was_told_to_finish: AtomicBool,
     /// The work was told that an outage of the register is about to end the lease.
     pub(super) has_had_notice: AtomicBool,

@@ -25,6 +25,7 @@ struct Stopping {
     group: Group,
     leader: u64,
     view: Leadership<u64>,
+    /// Stands for requests, whose tasks would not hold the `Term`.
     own: ReplicatedHandle<Bank>,
     other: ReplicatedHandle<Bank>,
     term: Term<u64>,
@@ -56,7 +57,7 @@ impl Stopping {
         group.run(ms(500)).await;
         group.nodes.get_mut(&leader).unwrap().stop();
         Self {
-            own: banks[leader as usize - 1].clone(),
+            own: banks[leader as usize - 1].unfenced(),
             other: banks[(leader % size) as usize].clone(),
             began: Instant::now(),
             group,

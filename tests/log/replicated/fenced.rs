@@ -4,13 +4,13 @@ use std::future::{pending, poll_fn};
 use std::pin::pin;
 
 use futures::channel::mpsc;
-use futures::future::{BoxFuture, join_all, try_join_all};
-use futures::{FutureExt, StreamExt};
+use futures::future::{BoxFuture, join, join_all, try_join_all};
+use futures::{FutureExt, StreamExt, stream};
 use streamraft::raft::{Raft, RaftMessage};
 use streamraft::replicated::{ReplicatedHandle, RequestError};
 use streamraft::{Leadership, ManualLeadership, Term};
 use tokio::task::unconstrained;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Bank, deposit, lose, pad, short_log, start};
 use crate::ms;
@@ -82,6 +82,16 @@ impl Cluster {
             self.group.run(ms(200)).await;
         }
         self.group.nodes.insert(self.leader, stalled);
+    }
+
+    /// Lets a successor deposit 10, and hand the leadership back.
+    async fn lead_again(&mut self) {
+        self.replace_leader([deposit(10)]).await;
+        self.group.run(ms(500)).await;
+        let successor = self.group.leader().unwrap();
+        let successor = self.group.nodes.get_mut(&successor).unwrap();
+        successor.transfer(self.leader).unwrap();
+        self.group.until(self.view.elected()).await;
     }
 
     /// Polls a write for the first time after a failover. Returns whether it was refused, and checks that the state agrees.
@@ -189,6 +199,145 @@ async fn a_job_binds_no_write_of_another_node_and_none_after_its_panic() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_task_is_bound_while_it_holds_a_term_that_it_has_last_received_or_used() {
+    type Way = fn(&'static Handle, Term<u64>) -> BoxFuture<'static, (Write,)>;
+    async fn item(term: Term<u64>) -> Term<u64> {
+        term.gate(stream::repeat(())).next().await.unwrap().0
+    }
+    macro_rules! way {
+        (|$bank:ident, $term:ident| $body:expr) => {
+            |$bank, $term| async move { ($body,) }.boxed()
+        };
+    }
+    let ways: [(&str, bool, Way); 9] = [
+        ("held", true, way!(|bank, term| (write(bank), term).0)),
+        (
+            "dropped",
+            false,
+            way!(|bank, term| (drop(term), write(bank)).1),
+        ),
+        (
+            "an item",
+            true,
+            way!(|bank, term| (item(term).await, write(bank)).1),
+        ),
+        (
+            "only a gate",
+            false,
+            way!(|bank, term| {
+                let _gate = term.gate(stream::pending::<()>());
+                drop(term);
+                write(bank)
+            }),
+        ),
+        (
+            "a clone elsewhere",
+            false,
+            way!(|bank, term| (later(bank.clone(), None), term).0),
+        ),
+        (
+            "unfenced",
+            false,
+            way!(|bank, term| { (write(Box::leak(Box::new(bank.unfenced()))), term).0 }),
+        ),
+        (
+            "used by another task",
+            true,
+            way!(|bank, term| {
+                let task = async move { (term.token(), write(bank)) };
+                tokio::spawn(task).await.unwrap().1
+            }),
+        ),
+        (
+            "taken by another task",
+            false,
+            way!(|bank, term| {
+                let _kept = tokio::spawn(async { (term.token(), term) }).await;
+                write(bank)
+            }),
+        ),
+        (
+            "beside another task",
+            false,
+            way!(|bank, term| {
+                let made = tokio::spawn(async move { (write(bank),) }).await;
+                (made.unwrap().0, term).0
+            }),
+        ),
+    ];
+    for (name, is_bound, way) in ways {
+        let mut cluster = Cluster::new().await;
+        let (made,) = way(cluster.own, cluster.term().await).await;
+        assert_eq!(cluster.fences(made).await, is_bound, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_item_of_an_ended_term_cannot_write_in_the_next_term_of_its_task() {
+    let mut cluster = Cluster::new().await;
+    let (bank, old) = (cluster.own, cluster.term().await);
+    cluster.lead_again().await;
+    let _new = cluster.term().await;
+    let refused = cluster.group.until(write(bank)).await;
+    assert_eq!(refused, Err(RequestError::TermEnded));
+    drop(old);
+    assert_eq!(cluster.group.until(write(bank)).await, Ok(11));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_binds_no_other_code_of_its_task_even_while_it_holds_terms() {
+    let mut cluster = Cluster::new().await;
+    let mut job = pin!(cluster.view.each(async |term| {
+        let _item = term.gate(stream::repeat(())).next().await;
+        pending().await
+    }));
+    let mut idle = pin!(cluster.view.each(async |_term| pending().await));
+    let jobs = timeout(ms(100), join(&mut job, &mut idle));
+    cluster.group.until(jobs).await.unwrap_err();
+    let made = write(cluster.own);
+    assert!(!cluster.fences(made).await);
+}
+
+/// Like axum's `serve`, the server clones its state for each connection, and spawns a task for it. It also writes by itself.
+#[tokio::test(start_paused = true)]
+async fn a_server_that_is_joined_with_a_loop_over_terms_fails_only_while_the_leader_changes() {
+    let mut cluster = Cluster::new().await;
+    let (bank, mut terms) = (cluster.own, cluster.view.terms());
+    let (results, mut received) = mpsc::unbounded();
+    let job = async move {
+        while let Some(mut term) = terms.next().await {
+            term.ending().await;
+            sleep(ms(1_000)).await;
+        }
+    };
+    let server = async move {
+        sleep(ms(100)).await;
+        let (state, own) = (bank.clone(), results.clone());
+        let serve = async move |bank: &Handle, is_spawned, results: mpsc::UnboundedSender<_>| {
+            loop {
+                let result = bank.write(deposit(1)).await;
+                results.unbounded_send((is_spawned, result)).unwrap();
+            }
+        };
+        tokio::spawn(async move { serve(&state, true, results).await });
+        serve(bank, false, own).await;
+    };
+    for node in cluster.group.nodes.values() {
+        node.store().trouble.borrow_mut().flush_time = ms(20);
+    }
+    tokio::spawn(join(job, server));
+    cluster.group.run(ms(500)).await;
+    cluster.replace_leader([deposit(0)]).await;
+    cluster.group.run(ms(3_000)).await;
+    let results = Vec::from_iter(std::iter::from_fn(|| received.try_recv().ok()));
+    let mut failed = Vec::from_iter(results.iter().filter(|it| it.1.is_err()));
+    failed.dedup();
+    assert_eq!(failed, [&(false, Err(RequestError::TermEnded))]);
+    let after = Vec::from_iter(results.iter().rev().take_while(|it| it.1.is_ok()));
+    assert!(after.iter().any(|it| it.0) && after.iter().any(|it| !it.0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn during_refuses_a_term_of_another_node_and_follows_a_manual_one() {
     let mut cluster = Cluster::new().await;
     let foreign = cluster.other.during(&cluster.term().await);
@@ -209,12 +358,7 @@ async fn during_refuses_a_term_of_another_node_and_follows_a_manual_one() {
 async fn a_burst_of_an_ended_term_fails_after_a_pause_even_if_its_node_leads_again() {
     let mut cluster = Cluster::new().await;
     let bank = cluster.own.during(&cluster.term().await);
-    cluster.replace_leader([deposit(10)]).await;
-    cluster.group.run(ms(500)).await;
-    let successor = cluster.group.leader().unwrap();
-    let successor = cluster.group.nodes.get_mut(&successor).unwrap();
-    successor.transfer(cluster.leader).unwrap();
-    cluster.group.until(cluster.view.elected()).await;
+    cluster.lead_again().await;
 
     let began = Instant::now();
     let mut writes = Vec::from_iter((0..300).map(|_| Box::pin(bank.write(deposit(1)))));

@@ -17,6 +17,7 @@ mod drains;
 mod fenced;
 mod forwarding;
 mod founding;
+mod guards;
 mod history;
 mod nodes;
 mod operate;

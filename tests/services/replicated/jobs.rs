@@ -29,13 +29,18 @@ pub(super) async fn run<I: Id>(world: Rc<World>, process: Rc<Process>, view: Lea
         let task = async move { bill(&own, &process, &handle, term).await };
         world.executor.spawn(Some(pid), task);
     };
-    match world.up_to(2) {
+    match world.up_to(3) {
         0 => {
             view.each(async |term| bill(&world, &process, handle, term).await)
                 .await;
         }
-        // Nothing cancels the tasks of these two forms when the lease is lost.
+        // Nothing cancels the tasks of the other forms when the lease is lost.
         1 => view.each(async |term| spawn(handle.clone(), term)).await,
+        2 => {
+            view.terms()
+                .for_each(async |term| spawn(handle.clone(), term))
+                .await;
+        }
         _ => {
             view.terms()
                 .for_each(async |term| spawn(handle.during(&term), term))

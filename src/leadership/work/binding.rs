@@ -1,6 +1,6 @@
 //! Binds a job's writes to its term, so that a replaced leader cannot change a replicated state.
 //!
-//! A job [`enter`]s its term for each poll, and so does the future of `write_through`. Other tasks are [holders](super::holders) of a term. A
+//! A job [`enter`]s its term for each poll, and so does the future of `write_through`. Other tasks can hold a `Term`. A
 //! handle's [`Fence`] finds the term when `write` is called, and the write then carries a [`Binding`] to the relay, which appends it
 //! only while this node leads that term.
 

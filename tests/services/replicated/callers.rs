@@ -69,6 +69,7 @@ pub(super) async fn request(world: &World, process: &Process, is_stable: bool) {
             world.count(match error {
                 RequestError::Stopped => Event::WriteRefused,
                 RequestError::Unavailable(_) => Event::WriteNeverSent,
+                RequestError::TermEnded if process.holds_terms.get() => Event::WriteNeverSent,
                 _ => panic!("{error}"),
             });
             world.order.borrow_mut().on_refused(value);

@@ -29,7 +29,9 @@ pub(super) async fn run<I: Id>(world: Rc<World>, process: Rc<Process>, view: Lea
         let task = async move { bill(&own, &process, &handle, term).await };
         world.executor.spawn(Some(pid), task);
     };
-    match world.up_to(3) {
+    let form = world.up_to(3);
+    process.holds_terms.set(form > 0);
+    match form {
         0 => {
             view.each(async |term| bill(&world, &process, handle, term).await)
                 .await;

@@ -59,6 +59,8 @@ pub(super) struct Process {
     /// The last item of its stream of changes.
     pub(super) watched: Cell<Option<u64>>,
     pub(super) history: Cell<History>,
+    /// Its job holds `Term`s outside `each`. To tokio, the whole executor is one task, like a server that is joined with such a job.
+    pub(super) holds_terms: Cell<bool>,
     /// Resolves when a real node has released its port and its log, which is some time after its handle has ended.
     pub(super) exited: Cell<Option<oneshot::Receiver<()>>>,
     stop: RefCell<Option<oneshot::Sender<()>>>,
@@ -80,6 +82,7 @@ impl Process {
             leadership: Box::new(leadership),
             commands: None,
             watched: Cell::new(None),
+            holds_terms: Cell::default(),
             history: Cell::default(),
             exited: Cell::new(None),
             stop: RefCell::new(Some(stop)),

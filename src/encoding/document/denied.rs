@@ -9,42 +9,43 @@ use super::{Decoder, Value, caught};
 /// How many unknown fields are removed at most. Each costs a decode.
 const MAX_REMOVED: usize = 64;
 
-/// Returns the document without the default fields that the type rejects, beginning with the one in `error`.
+/// Returns the document without the default fields that the type rejects. `None`: that does not make it readable.
 ///
-/// Serde names the field only in the text of its error. After a rewording, the document would be refused, which loses nothing.
+/// A type rejects a field right after its name, so the position at which a decode fails shows the field. If serde has buffered the record,
+/// as for an internally tagged enum, the position shows none. All default fields are removed then.
 #[cold]
-pub(super) fn strip(
-    document: &[u8],
-    decoder: Decoder<'_>,
-    mut error: String,
-) -> Result<Vec<u8>, String> {
+pub(super) fn strip(document: &[u8], decoder: Decoder<'_>) -> Option<Vec<u8>> {
     let (names, mut removed) = (Names::default(), BTreeSet::<Vec<u8>>::new());
-    let Ok(end) = for_each_field(document, &names, |_| {}) else {
-        return Err(error);
-    };
-    let ids = document.get(end..).unwrap_or_default().as_chunks().0;
+    let end = for_each_field(document, &names, |_| {}).ok()?;
+    let ids = document.get(end..)?.as_chunks().0;
     let defaults = BTreeSet::from_iter(ids.iter().copied().map(u64::from_le_bytes));
-    while let Some((name, _)) =
-        (error.strip_prefix("unknown field `")).and_then(|it| it.split_once('`'))
-        && removed.len() < MAX_REMOVED
-        && removed.insert(name.into())
-    {
-        let mut starts = Vec::new();
+    let (mut rest, mut is_buffered) = (document.to_vec(), false);
+    while !defaults.is_empty() && !is_buffered && removed.len() < MAX_REMOVED {
+        let (at, mut rejected, mut starts) = (decoder.failure(&rest).0, None, Vec::new());
+        for_each_field(&rest, &Names::default(), |field| {
+            rejected = rejected
+                .take()
+                .or((field.key.end == at).then(|| field.name.to_vec()));
+        })
+        .ok()?;
+        is_buffered = rejected.is_none();
+        if rejected.is_some_and(|name| !removed.insert(name)) {
+            return None;
+        }
         for_each_field(document, &names, |field| {
-            if removed.contains(field.name) && defaults.contains(&field.id()) {
+            if (is_buffered || removed.contains(field.name)) && defaults.contains(&field.id()) {
+                removed.insert(field.name.to_vec());
                 starts.push(field.key.start);
             }
-        })?;
-        let rest = remove(document, starts)?;
-        match (decoder.decode)(&rest) {
-            Ok(value) if caught(|| has_no_new_values(document, &*value, &removed)) == Ok(true) => {
-                return Ok(rest);
-            }
-            Ok(_) => break,
-            Err(next) => error = next,
+        })
+        .ok()?;
+        rest = remove(document, starts).ok()?;
+        if let Ok(value) = (decoder.decode)(&rest) {
+            return (caught(|| has_no_new_values(document, &*value, &removed)) == Ok(true))
+                .then_some(rest);
         }
     }
-    Err(error)
+    None
 }
 
 /// Another struct of this release may know a field with a removed name, and have filled in another default than the writer's.

@@ -9,7 +9,7 @@ use rmp_serde::decode::{Error, ReadReader};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Draft, from_bytes};
+use super::{Draft, MAX_DEPTH, caught, from_bytes};
 use crate::encoding::digest::Mode;
 
 /// The passes over a value of any type.
@@ -40,7 +40,7 @@ type Reader<'a, 'b> =
 pub(crate) struct Decoder<'t> {
     /// See [`from_bytes`].
     pub(super) decode: fn(&[u8]) -> Decoded<'t>,
-    pub(super) read: fn(&mut Reader<'_, '_>) -> Result<(), Error>,
+    read: fn(&mut Reader<'_, '_>) -> Result<(), Error>,
 }
 
 impl<'t> Decoder<'t> {
@@ -49,5 +49,16 @@ impl<'t> Decoder<'t> {
             decode: |bytes| Ok(Box::new(from_bytes::<T>(bytes)?)),
             read: |from| T::deserialize(from).map(drop),
         }
+    }
+
+    /// Decodes again what has failed. Returns how many bytes that has read, and the error, unless the type has panicked.
+    pub(super) fn failure(self, body: &[u8]) -> (usize, Option<Error>) {
+        let mut rest = body;
+        let error = caught(|| {
+            let mut from = rmp_serde::Deserializer::new(&mut rest).with_human_readable();
+            from.set_max_depth(MAX_DEPTH);
+            Ok((self.read)(&mut from).err())
+        });
+        (body.len() - rest.len(), error.ok().flatten())
     }
 }

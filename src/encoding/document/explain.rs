@@ -1,8 +1,8 @@
 //! Finds the part of a value that cannot be stored, and says why. The messages end up in logs, so they contain keys but no values.
 
 use super::difference::{self, Part, Path, Reader};
-use super::records::{MAX_DEPTH, Token};
-use super::{Decoder, Draft, Value, caught, printable};
+use super::records::Token;
+use super::{Decoder, Draft, Value, printable};
 use crate::encoding::pass::TOO_DEEP;
 
 /// Removes the quoted values from a message of serde, as in `invalid type: string "hunter2", expected u64`.
@@ -30,18 +30,11 @@ pub(super) fn without_values(message: &str) -> String {
 
 /// Explains the `error` from decoding `body`.
 pub(super) fn undecodable(body: &[u8], decoder: Decoder<'_>, error: &str) -> String {
-    let (mut rest, mut is_too_deep) = (body, false);
-    let again = caught(|| {
-        let mut from = rmp_serde::Deserializer::new(&mut rest).with_human_readable();
-        from.set_max_depth(MAX_DEPTH);
-        (decoder.read)(&mut from).map_err(|error| {
-            is_too_deep = matches!(error, rmp_serde::decode::Error::DepthLimitExceeded);
-            printable(&error.to_string())
-        })
-    });
+    let (read, again) = decoder.failure(body);
+    let is_too_deep = matches!(again, Some(rmp_serde::decode::Error::DepthLimitExceeded));
     // A type that borrows strings fails earlier with a reader, and then the position says nothing.
-    let is_same = again.is_err_and(|again| again == error);
-    let read = if is_same { body.len() - rest.len() } else { 0 };
+    let is_same = again.is_none_or(|again| printable(&again.to_string()) == error);
+    let read = if is_same { read } else { 0 };
     let (mut path, mut at) = (Path::default(), Reader::new(body, &[]));
     let is_being_read = |it: &Part<'_>| it.value.cursor.at + it.bytes.len() >= read;
     while let Some(part) = at.parts().into_iter().flatten().find(is_being_read)

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +16,6 @@ use super::backup::Announcement;
 use super::link::Link;
 use crate::leadership::Leadership;
 use crate::replicated::RequestError;
-use crate::replicated::backend::Task;
 use crate::replicated::backup::{Backup, Freshness};
 use crate::replicated::control::ControlHandle;
 use crate::replicated::remote::patience::Patience;
@@ -39,7 +37,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Serves the operators of one node. Its thread starts with the first operator, because most nodes rarely see one.
 pub(in crate::replicated) struct OperatorServer {
     admitted: mpsc::Sender<ClientSocket>,
-    serving: Option<Task>,
+    /// Until the first operator has arrived.
+    unstarted: Option<(Node, mpsc::Receiver<ClientSocket>)>,
 }
 
 impl OperatorServer {
@@ -48,30 +47,18 @@ impl OperatorServer {
         control: ControlHandle,
         (id, leadership): (NodeId, Leadership),
     ) -> Self {
-        let (admitted, mut sockets) = mpsc::channel(MAX_OPERATORS);
-        let node = Arc::new(Node {
+        let (admitted, sockets) = mpsc::channel(MAX_OPERATORS);
+        let node = Node {
             handle,
             control,
             id,
             leadership,
             backups: Semaphore::new(1),
-        });
-        let serving = async move {
-            let ended = node.handle.ended();
-            let sockets = stream::poll_fn(|cx| sockets.poll_recv(cx));
-            let serving = sockets.for_each_concurrent(MAX_OPERATORS, |socket| {
-                let node = Arc::clone(&node);
-                async move {
-                    if let Err(error) = node.serve(socket).await {
-                        tracing::debug!(%error, "an operator's connection has ended");
-                    }
-                }
-            });
-            select(pin!(ended), pin!(serving)).await;
         };
+        let unstarted = Some((node, sockets));
         Self {
             admitted,
-            serving: Some(Box::pin(serving)),
+            unstarted,
         }
     }
 
@@ -82,8 +69,8 @@ impl OperatorServer {
 
     /// Call it after each poll of the mesh.
     pub(in crate::replicated) fn start_if_needed(&mut self) {
-        if let Some(serving) = (self.serving).take_if(|_| self.admitted.capacity() < MAX_OPERATORS)
-            && let Err(error) = blocking::isolate("state-operators", serving)
+        if let Some((node, sockets)) = self.unstarted.take_if(|it| !it.1.is_empty())
+            && let Err(error) = blocking::isolate("state-operators", node.serve_all(sockets))
         {
             tracing::error!(
                 "this node serves no operators until it restarts, because it cannot start a thread: {error}"
@@ -105,6 +92,16 @@ struct Node {
 type Reply<'a> = (Bytes, Option<(Backup, SemaphorePermit<'a>)>);
 
 impl Node {
+    async fn serve_all(self, mut sockets: mpsc::Receiver<ClientSocket>) {
+        let sockets = stream::poll_fn(|cx| sockets.poll_recv(cx));
+        let serving = sockets.for_each_concurrent(MAX_OPERATORS, |socket| async {
+            if let Err(error) = self.serve(socket).await {
+                tracing::debug!(%error, "an operator's connection has ended");
+            }
+        });
+        select(pin!(self.handle.ended()), pin!(serving)).await;
+    }
+
     async fn serve(&self, mut socket: ClientSocket) -> io::Result<()> {
         let mut patience = Patience::new(SEND_TIMEOUT, Some(Instant::now() + SEND_TIMEOUT));
         let len = patience.wait(socket.read_u32()).await??;

@@ -24,12 +24,12 @@ mod entry;
 mod error;
 mod feed;
 mod flow;
-pub(crate) mod history;
 mod leader_finder;
+mod legacy;
 mod limits;
+mod links;
 mod message;
 mod node;
-mod note;
 mod pace;
 mod pending;
 pub(crate) mod relay;
@@ -53,11 +53,13 @@ pub use entry::{Batch, Entry, EntryKind};
 pub use error::{ClientError, CompactError, StartError};
 pub use leader_finder::LeaderFinder;
 pub use limits::LogLimits;
+#[doc(hidden)]
+pub use links::Links;
 pub use message::RaftMessage;
 #[doc(hidden)]
 pub use message::{
-    AppendEntries, AppendEntriesResponse, Conflict, Forward, InstallSnapshot,
-    InstallSnapshotResponse, LogHeader, Part, ReadIndexResponse, Receipt, Report, Whole,
+    AppendEntries, AppendEntriesResponse, Conflict, Envelope, Forward, InstallSnapshot,
+    InstallSnapshotResponse, LogHeader, Mark, Part, ReadIndexResponse, Receipt, Report, Whole,
 };
 pub use node::Raft;
 #[cfg(feature = "replicated")]

@@ -7,22 +7,22 @@
 //!   sender                                                    receiver
 //!   AppendEntries, InstallSnapshot, Forward ──▶ if they are short ──▶
 //!                                      Part ──▶ if they are long ───▶ joins the parts
-//!                                      mark ──▶ now and then ───────▶
+//!                                      Mark ──▶ now and then ───────▶
 //!   window ◀──────────────── Receipt, for each part and each mark ───
 //! ```
 //!
 //! A receipt confirms that everything before it has left the network. It does not wait for the disk, so a slow disk does not look like a
 //! slow link.
 //!
-//! The [notes](super::note) that carry commands to another release, and their findings, are bulk data too. They also travel between
-//! followers.
+//! The notes that carry commands to another release, and their findings, are bulk data too. They also travel between followers.
 //!
-//! A bare [`Replication`] knows neither parts nor receipts, and ignores marks. A peer that takes part in heartbeats but answers no mark
-//! therefore gets each message whole and at once.
+//! A bare [`Replication`] knows neither parts nor receipts. It says so in its heartbeats and their responses, and then gets each message
+//! whole and at once.
 //!
 //! Absent here: any rule of Raft. To the log, this is a transport that may delay, lose, duplicate and reorder messages.
 
 mod parts;
+mod recovery;
 mod sender;
 #[cfg(test)]
 mod tests;
@@ -33,11 +33,10 @@ use std::time::{Duration, Instant};
 
 use super::entry::RECORD_HEADER;
 use super::limits::LogLimits;
-use super::message::{InstallSnapshotResponse, LogHeader, Part, RaftMessage, Receipt, Whole};
+use super::message::{LogHeader, Mark, Part, RaftMessage, Receipt, Whole};
 use super::replication::Replication;
-use super::store::Snapshot;
 use crate::types::id::Id;
-use crate::types::message::{LogPosition, Message, MessageKind};
+use crate::types::message::{Message, MessageKind};
 use parts::Assembler;
 use sender::Sender;
 use window::MAX_PART;
@@ -195,10 +194,8 @@ impl<I: Id> Flow<I> {
     ) -> bool {
         match message {
             RaftMessage::Part(part) => is_from_peer(log, from, part.header),
-            RaftMessage::Receipt(receipt) => is_from_peer(log, from, receipt.header),
-            RaftMessage::InstallSnapshotResponse(it) => {
-                is_mark(it) && is_from_peer(log, from, it.header)
-            }
+            RaftMessage::Receipt(Receipt { header, .. })
+            | RaftMessage::Mark(Mark { header, .. }) => is_from_peer(log, from, *header),
             RaftMessage::Election(message) => {
                 self.on_election(now, log, from, message);
                 false
@@ -222,7 +219,7 @@ impl<I: Id> Flow<I> {
         self.may_have_output = true;
         match message {
             RaftMessage::Part(part) => return self.on_part(now, log, from, *part),
-            RaftMessage::InstallSnapshotResponse(mark) => self.confirm(from, mark.snapshot.len),
+            RaftMessage::Mark(mark) => self.confirm(from, mark.number),
             RaftMessage::Receipt(receipt) => {
                 let link = self.links.iter_mut().find(|it| it.peer == *from)?;
                 link.heard_at = now;
@@ -268,7 +265,7 @@ impl<I: Id> Flow<I> {
         }
     }
 
-    /// Heartbeats and their responses take the place of a timer. They also show that the peer could have answered a mark.
+    /// Heartbeats and their responses take the place of a timer.
     fn on_election(&mut self, now: Instant, log: &Replication<I>, from: &I, message: &Message<I>) {
         let is_current = message.term == self.term;
         if matches!(message.kind, MessageKind::Heartbeat { .. } if is_current)
@@ -283,16 +280,17 @@ impl<I: Id> Flow<I> {
             MessageKind::Heartbeat { .. } | MessageKind::HeartbeatResponse { .. } if is_current => {
                 link.heard_at = now;
                 link.assembler.expire(now, || max_silence(log));
+                (link.sender).set_bare(message.profile.is_some_and(|it| it.is_bare));
                 link.sender.on_heartbeat(now, || log.lease());
             }
             MessageKind::Disconnected { .. } => link.sender.on_disconnected(),
             _ => return,
         }
-        self.may_have_output |= link.sender.must_mark();
+        self.may_have_output |= link.sender.has_news();
     }
 
-    /// Followers exchange no heartbeats, so those of the leader time their links too. Only nodes that send receipts get notes, so a
-    /// follower that answers no mark is unreachable. Its queue is dropped, because it would flood the uplink if it were sent at once.
+    /// Followers exchange no heartbeats, so those of the leader time their links too. The link to one that answers no mark is dropped with
+    /// its queue, whose samples are out of date.
     #[cold]
     fn tick_followers(&mut self, now: Instant, log: &Replication<I>, leader: &I) {
         self.links.retain_mut(|link| {
@@ -302,7 +300,7 @@ impl<I: Id> Flow<I> {
             link.heard_at = now;
             link.assembler.expire(now, || max_silence(log));
             link.sender.on_heartbeat(now, || log.lease());
-            self.may_have_output |= link.sender.must_mark();
+            self.may_have_output |= link.sender.has_news();
             !link.sender.is_unanswered()
         });
     }
@@ -339,23 +337,12 @@ impl<I: Id> Flow<I> {
 fn bulk_size<I>(message: &RaftMessage<I>) -> Option<u64> {
     let lengths = match message {
         // One without entries must keep its place too, because the follower rejects it if earlier entries are missing.
-        RaftMessage::AppendEntries(_) | RaftMessage::InstallSnapshot(_) => 0,
+        RaftMessage::AppendEntries(_) | RaftMessage::InstallSnapshot(_) | RaftMessage::Note(_) => 0,
         // So must a read. A new leader that accepts a node's first write then also accepts the read by which that node catches up.
         RaftMessage::Forward(it) => it.proposals.len() * RECORD_HEADER,
         _ => return None,
     };
     Some((message.size() + lengths) as u64)
-}
-
-/// A request for a receipt. It is written as a response about a snapshot that cannot exist, which a bare [`Replication`]
-/// discards in silence.
-fn mark<I>(header: LogHeader, number: u64) -> RaftMessage<I> {
-    let snapshot = Snapshot::new(LogPosition::default(), number, 0);
-    RaftMessage::InstallSnapshotResponse(InstallSnapshotResponse::new(header, snapshot, 0))
-}
-
-fn is_mark(response: &InstallSnapshotResponse) -> bool {
-    response.snapshot.position == LogPosition::default()
 }
 
 /// A leader that has removed itself is no member, but still sends entries.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::entry::Batch;
 use super::store::{Snapshot, SnapshotPart};
+use crate::agreement::Note;
 use crate::types::id::NodeId;
 use crate::types::message::{ClusterTag, LogPosition, Message};
 
@@ -40,6 +41,10 @@ pub enum RaftMessage<I = NodeId> {
     Part(Box<Part>),
     #[doc(hidden)]
     Receipt(Receipt),
+    #[doc(hidden)]
+    Mark(Mark),
+    #[doc(hidden)]
+    Note(Envelope),
     /// A kind of message that this version does not know. A codec returns this variant for a message from a newer
     /// version. A node counts it in [`LogStats::unsupported`](super::LogStats::unsupported), and never sends it.
     #[cfg_attr(feature = "serde", serde(skip))]
@@ -212,18 +217,13 @@ impl InstallSnapshotResponse {
     }
 }
 
-/// A follower's response to the leader's question about its state machine.
+/// No node sends it. It keeps the numbers of the later kinds.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Report {
-    /// The round is that of the question.
     pub header: LogHeader,
-    /// The newest rules that the follower knows and allows.
-    pub rules: u32,
-    /// An index, and the digest of the state after that entry.
-    pub digest: Option<(u64, u64)>,
 }
 
 /// The requests that a node passes on to its leader.
@@ -269,7 +269,7 @@ impl ReadIndexResponse {
     }
 }
 
-/// A piece of a long message. Only a peer that has sent a [`Receipt`] gets one.
+/// A piece of a long message.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -324,11 +324,11 @@ pub enum Whole {
     },
     /// A [`Forward`]. The data is its proposals, as the records of a batch.
     Proposals { read: Option<u64> },
-    /// An [`AppendEntries`] of term 0, with which nodes check commands. The data is the records of its batch.
+    /// An [`Envelope`] with this format.
     Note { topic: u64 },
 }
 
-/// Says that a [`Part`] or a mark has arrived. It promises nothing about the receiver's log or disk.
+/// Says that a [`Part`] or a [`Mark`] has arrived. It promises nothing about the receiver's log or disk.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -345,6 +345,49 @@ impl Receipt {
     }
 }
 
+/// Asks for a [`Receipt`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Mark {
+    pub header: LogHeader,
+    pub number: u64,
+}
+
+impl Mark {
+    #[must_use]
+    pub fn new(header: LogHeader, number: u64) -> Self {
+        Self { header, number }
+    }
+}
+
+/// Carries a [`Note`]. It is valid in any term.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Envelope {
+    pub header: LogHeader,
+    pub format: u64,
+    pub data: Bytes,
+}
+
+impl Envelope {
+    /// The format of [`Note::encode`].
+    pub(super) const FORMAT: u64 = 0;
+
+    #[must_use]
+    pub fn new(header: LogHeader, note: &Note) -> Self {
+        let (format, data) = (Self::FORMAT, note.encode());
+        Self {
+            header,
+            format,
+            data,
+        }
+    }
+}
+
 impl<I> RaftMessage<I> {
     /// Returns the approximate size in bytes.
     #[must_use]
@@ -354,6 +397,7 @@ impl<I> RaftMessage<I> {
             Self::InstallSnapshot(install) => install.part.data.len(),
             Self::Forward(forward) => forward.proposals.iter().map(Bytes::len).sum(),
             Self::Part(part) => part.data.len(),
+            Self::Note(note) => note.data.len(),
             _ => 0,
         };
         64 + payload

@@ -1,27 +1,26 @@
-//! Connects a state machine with the [`Survey`] of its node, which switches to new rules and compares the replicas.
+//! Connects a state machine with the [`Agreement`](crate::agreement::Agreement) of its node, which switches to new rules and compares the replicas.
+#![expect(clippy::disallowed_types, reason = "clients share it with their node")]
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
-use std::time::{Duration, Instant};
-
-use tokio::sync::watch;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use super::client::Client;
 use super::feed::Feeder;
-use super::history::{Digest, Finding, History, Standing};
-use super::replication::{MachineView, Replication, Survey};
+use super::links::Links;
+use super::replication::Replication;
 use super::session::Sessions;
+use crate::agreement::{Digest, Machine, Standing};
 #[cfg(feature = "serde")]
 use crate::diagnostics::rate_limit::FaultLog;
 use crate::types::id::Id;
 
-/// How long a node waits before it repeats a digest that has failed.
-const RETRY: Duration = Duration::from_secs(5);
-
 /// Shared by a node and its clients. A change wakes nobody: the node looks at each heartbeat, and before it takes requests.
 #[derive(Debug, Default)]
 pub(super) struct SharedRules {
+    /// The newest rules that the state machine knows.
+    newest: AtomicU32,
     allowed: AtomicU32,
     in_force: AtomicU32,
     /// The term in which the node takes requests.
@@ -31,12 +30,12 @@ pub(super) struct SharedRules {
     is_doubted: AtomicBool,
     /// The requested digest must be thorough.
     is_thorough: AtomicBool,
-    digest: watch::Sender<Option<Arc<Digest>>>,
+    digest: Mutex<Option<Arc<Digest>>>,
     /// The entry whose digest has failed, or 0.
     failed: AtomicU64,
-    /// The states that were too deeply nested for a digest. The channel only serves as a cell.
+    /// The states that were too deeply nested for a digest.
     #[cfg(feature = "serde")]
-    too_deep: watch::Sender<FaultLog>,
+    too_deep: Mutex<FaultLog>,
 }
 
 impl SharedRules {
@@ -77,7 +76,7 @@ impl<I: Id> Client<I> {
             // Any digest would differ from that of a replica whose release has no limit.
             0 if crate::encoding::digest::is_too_deep(state) => {
                 let now = crate::runtime::clock::now();
-                if self.rules.too_deep.send_if_modified(|log| log.record(now)) {
+                if lock(&self.rules.too_deep).record(now) {
                     let limit = crate::encoding::digest::MAX_LEVELS;
                     tracing::warn!(
                         "the state is not compared with other replicas while it has more than {limit} levels of nesting"
@@ -90,7 +89,7 @@ impl<I: Id> Client<I> {
 
     #[cfg(feature = "serde")]
     pub(crate) fn report_digest(&self, digest: Digest) {
-        self.rules.digest.send_replace(Some(Arc::new(digest)));
+        *lock(&self.rules.digest) = Some(Arc::new(digest));
     }
 
     /// Whether the requested digest must be thorough.
@@ -118,130 +117,53 @@ impl<I: Id> Client<I> {
     }
 }
 
-/// Drives the survey of a node.
-#[derive(Debug)]
-pub(super) struct Surveyor<I> {
-    pub(super) survey: Survey<I>,
-    shared: Arc<SharedRules>,
-    newest: u32,
-    /// The state machine is that of a typed state.
-    pub(super) is_typed: bool,
-    /// The node has started without a log or a vote, and has not joined a cluster yet.
-    pub(super) is_new: bool,
-    /// The entry for which the state machine was asked for a digest, or 0 while the leader wants none.
-    requested: u64,
-    /// When to repeat that request, whose digest has failed.
-    retry_at: Option<Instant>,
-    pub(super) history: History,
-    /// This run has been judged. Until then, its standing can be that of another release.
-    is_judged: bool,
-}
-
-impl<I: Id> Surveyor<I> {
-    /// For a new state machine, which knows the rules up to `newest`.
-    pub(super) fn new(client: &Client<I>, newest: u32) -> Self {
-        let shared = Arc::clone(&client.rules);
-        shared.digest.send_replace(None);
-        Self {
-            survey: Survey::new(),
-            shared,
-            newest,
-            is_typed: false,
-            is_new: false,
-            requested: 0,
-            retry_at: None,
-            history: History::default(),
-            is_judged: false,
-        }
+impl SharedRules {
+    /// A new state machine begins, which knows the rules up to `newest`.
+    pub(super) fn reset(&self, newest: u32) {
+        self.newest.store(newest, SeqCst);
+        *lock(&self.digest) = None;
     }
 
-    /// A node that joins a cluster replays its history through an `apply` that nothing has checked. A founder has no history to change.
-    #[cold]
-    fn note_joining(&mut self, log: &Replication<I>) {
-        let hard_state = log.state().hard_state();
-        if hard_state.membership().is_founded() {
-            self.is_new = false;
-            if !(hard_state.membership()).has_vote(log.election().node_id(), hard_state.disk()) {
-                self.history.standing = self.history.standing.max(Standing::Unconfirmed);
-            }
-        }
-    }
-
-    /// Returns whether the requests of clients must wait.
+    /// Shows the state machine's reports to the node's agreement, and passes its requests on. Returns whether clients must wait.
     ///
     /// A node allows no rules until it `is_checked`: if its replay is then refused, new rules would rule out the rollback.
-    pub(super) fn update(
-        &mut self,
+    pub(super) fn exchange<I: Id>(
+        &self,
         now: Instant,
-        log: &mut Replication<I>,
-        applied: u64,
-        is_checked: bool,
+        (log, links): (&mut Replication<I>, &mut Links<I>),
+        (applied, is_checked): (u64, bool),
         feeder: Option<&mut Feeder>,
     ) -> bool {
-        self.shared.term.store(log.state().term(), SeqCst);
+        self.term.store(log.state().term(), SeqCst);
         let cluster_id = log.state().hard_state().membership().cluster_id;
-        self.shared.cluster_id.store(cluster_id, SeqCst);
-        if self.is_new {
-            self.note_joining(log);
-        }
-        let digest = self.shared.digest.borrow();
-        let machine = MachineView {
+        self.cluster_id.store(cluster_id, SeqCst);
+        let digest = lock(&self.digest);
+        let machine = Machine {
             applied,
-            newest: self.newest,
-            allowed: if is_checked {
-                self.shared.allowed.load(SeqCst)
-            } else {
-                0
-            },
-            in_force: self.shared.in_force.load(SeqCst),
-            compares: !self.shared.skips_digests.load(SeqCst),
-            is_typed: self.is_typed,
-            is_unconfirmed: self.history.standing == Standing::Unconfirmed,
+            newest: self.newest.load(SeqCst),
+            allowed: u32::from(is_checked) * self.allowed.load(SeqCst),
+            in_force: self.in_force.load(SeqCst),
+            compares: !self.skips_digests.load(SeqCst),
             digest: digest.as_ref(),
-            failed: self.shared.failed.load(SeqCst),
+            failed: self.failed.load(SeqCst),
         };
-        let must_wait = self.survey.update(now, log, &machine);
-        let (index, verdict) = (self.survey.compared(), self.survey.verdict());
-        if let Some(digest) = machine.digest.filter(|it| self.survey.has_judged(it)) {
-            let awaits_rules = machine.newest > machine.in_force;
-            self.history.judge(digest, verdict, awaits_rules);
-            self.is_judged |= verdict.is_decided();
+        let (wants, must_wait) = links.update(now, log, &machine);
+        let is_doubted =
+            (links.agreement.iter()).any(|it| it.history.standing != Standing::Trusted);
+        if self.is_doubted.load(SeqCst) != is_doubted {
+            self.is_doubted.store(is_doubted, SeqCst);
         }
-        // No comparison would ever clear a node that is left alone, or that was restarted under a leader that judges nobody.
-        let is_stranded = verdict.finding == Finding::Never && !self.is_judged;
-        let is_alone = match log.state().voters() {
-            [voter] => {
-                voter == log.election().node_id() || self.history.standing != Standing::Unconfirmed
-            }
-            voters => voters.is_empty(),
-        };
-        if !machine.compares || is_alone || is_stranded {
-            self.history.standing = Standing::Trusted;
+        if wants.forgets_failure {
+            self.failed.store(0, SeqCst);
         }
-        let is_doubted = self.history.standing != Standing::Trusted;
-        if self.shared.is_doubted.load(SeqCst) != is_doubted {
-            self.shared.is_doubted.store(is_doubted, SeqCst);
-        }
-        // An idle cluster compares the same entry again and again, so no new request would come.
-        if machine.failed != 0 && *self.retry_at.get_or_insert(now + RETRY) <= now {
-            self.shared.failed.store(0, SeqCst);
-            self.retry_at = None;
-            if machine.failed == self.requested {
-                self.requested = 0;
-            }
-        }
-        let is_thorough = self.survey.is_thorough();
-        if is_thorough && !self.shared.is_thorough.load(SeqCst) {
-            self.requested = 0;
-        }
-        if let Some(feeder) = feeder
-            && machine.compares
-            && std::mem::replace(&mut self.requested, index) != index
-            && index != 0
-        {
-            self.shared.is_thorough.store(is_thorough, SeqCst);
-            feeder.compare_at(index);
+        if let (Some(subject), Some(feeder)) = (wants.digest, feeder) {
+            self.is_thorough.store(subject.is_thorough, SeqCst);
+            feeder.compare_at(subject.index);
         }
         must_wait
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

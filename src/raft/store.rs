@@ -11,8 +11,8 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 use super::entry::Batch;
-use super::history::History;
 use super::sizes::StoredSizes;
+use crate::agreement::History;
 use crate::types::error::debug_as_display;
 use crate::types::id::NodeId;
 use crate::types::message::LogPosition;

@@ -41,7 +41,7 @@ mod bytes {
 
     /// The tag of an election message, and the number of known tags. Serde writes each variant's number as its tag.
     const ELECTION: u32 = 0;
-    const TAGS: u32 = 10;
+    const TAGS: u32 = 12;
 
     impl<I: Id + Serialize + DeserializeOwned> Wire for RaftMessage<I> {
         const NAME: &'static str = "log";
@@ -66,6 +66,8 @@ mod bytes {
                 Self::ReadIndexResponse(message) => &message.header,
                 Self::Part(message) => &message.header,
                 Self::Receipt(message) => &message.header,
+                Self::Mark(message) => &message.header,
+                Self::Note(message) => &message.header,
                 Self::Unknown => return None,
             };
             // Only a founded cluster has a log.

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use super::RequestError;
 use super::recovery::Position;
 use super::remote::Report;
-use crate::raft::relay::Release;
+use crate::agreement::Release;
 use crate::raft::{DiskLog, Raft};
 use crate::runtime::clock::now;
 use crate::runtime::request_queue::{self, Receiver, Sender};

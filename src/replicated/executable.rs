@@ -7,7 +7,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::sync::LazyLock;
 
 use super::state::StateType;
-use crate::raft::relay::Release;
+use crate::agreement::Release;
 
 /// How much of each end of the file is read. The headers there have the linker's build id and the sizes of all sections.
 const END_LEN: u64 = 64 << 10;

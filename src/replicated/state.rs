@@ -3,7 +3,9 @@
 use std::any::{Any, TypeId};
 
 use super::{StateMachine, answer};
+use crate::agreement::Undecodable;
 use crate::encoding::document::{self, Decoder, Value};
+use crate::raft::relay::Decode;
 
 /// The state of any [`StateMachine`].
 pub(super) trait State: Any + Value + Send + Sync {
@@ -49,7 +51,7 @@ pub(super) struct StateType {
     pub(super) default: fn() -> Box<dyn State>,
     pub(super) decode: fn(&[u8]) -> Decoded,
     /// Fails if a command cannot be decoded.
-    pub(super) check_command: fn(&[u8]) -> Result<(), String>,
+    pub(super) check_command: Decode,
 }
 
 impl StateType {
@@ -65,7 +67,8 @@ impl StateType {
                     Ok((Box::new(state), lost))
                 },
                 check_command: |it| {
-                    document::caught(|| document::decode::<T::Command>(it).map(drop))
+                    let decoded = document::caught(|| document::decode::<T::Command>(it).map(drop));
+                    decoded.map_err(|cause| Undecodable { cause })
                 },
             }
         }

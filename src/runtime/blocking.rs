@@ -74,7 +74,7 @@ pub(crate) fn isolate(
 }
 
 /// Makes `work` run with the caller's tokio runtime and tracing span, on whichever thread. The user's code may spawn tasks and log.
-#[cfg(feature = "replicated")]
+#[cfg(feature = "raft")]
 pub(crate) fn with_context<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let (runtime, span) = (Handle::try_current(), tracing::Span::current());
     move || {

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::protocol::Boot;
+use super::protocol::{Boot, BoxError, Protocol};
 use super::rng::{Digest, Purpose, Rng};
 use crate::raft::{Entry, LogLimits, LogStore, MemoryLog, ReadIndex, Replication, Snapshot, Write};
 use crate::types::id::Id;
@@ -92,6 +92,15 @@ impl<I: Id> LogNode<I> {
         boot: &Boot<'_, Self>,
         limits: LogLimits,
     ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        Self::inside(boot, limits)
+    }
+
+    /// Like [`new`](Self::new), for a protocol that wraps this node.
+    #[doc(hidden)]
+    pub fn inside<P: Protocol<Id = I, Saved = MemoryLog<I>>>(
+        boot: &Boot<'_, P>,
+        limits: LogLimits,
+    ) -> Result<Self, BoxError> {
         let mut store = boot.saved.clone();
         let raft = Replication::new(boot.config(), limits, store.recovered(), boot.now)?;
         let mut node = Self {
@@ -130,6 +139,11 @@ impl<I: Id> LogNode<I> {
     #[must_use]
     pub fn raft(&self) -> &Replication<I> {
         &self.raft
+    }
+
+    #[doc(hidden)]
+    pub fn raft_mut(&mut self) -> &mut Replication<I> {
+        &mut self.raft
     }
 
     /// Returns the position of the last applied entry.

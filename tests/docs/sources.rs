@@ -8,7 +8,8 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use crate::{files, read, root};
 
 /// The cores, and the modules that they use.
-const PURE: [&str; 12] = [
+const PURE: [&str; 15] = [
+    "agreement",
     "diagnostics::drop_log",
     "diagnostics::lease_log",
     "diagnostics::no_leader",
@@ -18,6 +19,8 @@ const PURE: [&str; 12] = [
     "diagnostics::store_watch",
     "election",
     "raft::flow",
+    "raft::legacy",
+    "raft::links",
     "raft::replication",
     "register_election",
     "types",

@@ -2,6 +2,7 @@
 
 use simulator as _;
 
+mod agreement;
 mod disk;
 mod formats;
 mod linear;
@@ -18,6 +19,9 @@ mod example;
 
 use std::time::Duration;
 
+use streamraft::agreement::Note;
+use streamraft::raft::RaftMessage;
+
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
@@ -30,4 +34,19 @@ fn the_in_memory_log_example_runs() {
 #[tokio::test(start_paused = true)]
 async fn the_in_memory_log_example_returns_the_right_sums() {
     assert_eq!(example::run().await.unwrap(), [5_250, 5_250]);
+}
+
+fn note_in(message: &RaftMessage<u64>) -> Option<Note> {
+    match message {
+        RaftMessage::Note(envelope) => Note::decode(&envelope.data),
+        _ => None,
+    }
+}
+
+/// Changes the note in a message, if it has one.
+fn alter_note(message: &mut RaftMessage<u64>, alter: impl FnOnce(&mut Note)) {
+    if let (Some(mut note), RaftMessage::Note(envelope)) = (note_in(message), message) {
+        alter(&mut note);
+        envelope.data = note.encode();
+    }
 }

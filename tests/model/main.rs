@@ -13,7 +13,8 @@
 //!
 //! `groups.rs` does the same with [`streamraft::groups::Elections`], many elections in one value, and `log.rs` with
 //! [`streamraft::raft::Replication`], the replicated log above one. `register.rs` checks elections through a register,
-//! and `without_stores.rs` the tokens of nodes that forget everything, in coarser steps.
+//! and `without_stores.rs` the tokens of nodes that forget everything, in coarser steps. `standing.rs` checks what the
+//! verdicts of comparisons make of each node.
 //!
 //! All worlds share the search (`run.rs`). The first three also share the table of node states (`tables.rs`) and the
 //! messages in flight (`post.rs`). A new rule is a variant of the world's `Fault`, and a check in its `judge.rs`.
@@ -64,6 +65,7 @@ mod post;
 mod register;
 mod run;
 mod stalls;
+mod standing;
 mod tables;
 mod transfer;
 mod view;

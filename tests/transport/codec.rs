@@ -206,10 +206,12 @@ fn the_encoding_of_every_message_kind_is_stable() {
 #[test]
 fn every_golden_file_has_a_test() {
     let others = ["hello", "newer_minor", "unknown_kind"].map(str::to_owned);
+    let with_profiles = with_and_without_profiles().map(|it| format!("{}_with_profile", it.0));
     let known: BTreeSet<_> = golden_messages()
         .into_iter()
         .map(|(name, _)| name.to_owned())
         .chain(others)
+        .chain(with_profiles)
         .collect();
     let found: BTreeSet<_> = std::fs::read_dir(support::sample::folder().join("wire"))
         .unwrap()
@@ -764,4 +766,61 @@ fn a_frame_too_short_for_a_hello_is_refused_by_its_length() {
             }
         }
     }
+}
+
+/// A heartbeat and its response of this release, and the same without a profile.
+fn with_and_without_profiles() -> [(&'static str, Message, Message); 2] {
+    let (position, priority) = (LogPosition::new(6, 300), Some(1));
+    let response = message(
+        1000,
+        MessageKind::HeartbeatResponse {
+            round: 9,
+            position,
+            priority,
+        },
+    );
+    [("heartbeat", heartbeat()), ("heartbeat_response", response)].map(|(name, plain)| {
+        let mut current = plain.clone();
+        current.profile = Some(streamraft::Profile::CURRENT);
+        (name, current, plain)
+    })
+}
+
+#[test]
+fn a_profile_crosses_each_codec() {
+    for (name, current, _) in with_and_without_profiles() {
+        let (mut codec, mut frame) = (MessageCodec::new(), BytesMut::new());
+        codec.encode(current.clone(), &mut frame).unwrap();
+        assert_sample(&format!("wire/{name}_with_profile.hex"), &frame);
+        assert_eq!(codec.decode(&mut frame).unwrap().as_ref(), Some(&current));
+        let bytes = postcard::to_vec(&current).unwrap();
+        assert_eq!(postcard::from_bytes::<Message>(&bytes).unwrap(), current);
+        let text = serde_json::to_string(&current).unwrap();
+        assert_eq!(serde_json::from_str::<Message>(&text).unwrap(), current);
+    }
+}
+
+#[test]
+fn a_heartbeat_announces_its_protocol_only_in_the_round_that_an_older_follower_echoes() {
+    let [(_, current, plain), (.., response)] = with_and_without_profiles();
+    let [mut current, plain, mut echo] =
+        [&current, &plain, &response].map(|it| serde_json::json!(it));
+    let round = plain["kind"]["Heartbeat"]["round"].clone();
+    let announced = std::mem::replace(&mut current["kind"]["Heartbeat"]["round"], round.clone());
+    assert_eq!(current, plain);
+    let bits = announced.as_u64().unwrap() - round.as_u64().unwrap();
+    echo["kind"]["HeartbeatResponse"]["round"] = (bits + 9).into();
+    assert_eq!(
+        (bits, serde_json::from_value(echo).unwrap()),
+        (2 << 52, response)
+    );
+}
+
+#[test]
+fn a_later_release_can_add_fields_to_the_profile_of_a_response() {
+    let [_, (_, current, _)] = with_and_without_profiles();
+    let bytes = postcard::to_vec(&current).unwrap();
+    let (before, fields) = bytes.split_at(bytes.len() - 3);
+    let longer = [before, &[fields[0] + 2], &fields[1..], &[7, 0x80, 1]].concat();
+    assert_eq!(postcard::from_bytes::<Message>(&longer).unwrap(), current);
 }

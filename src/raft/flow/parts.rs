@@ -8,11 +8,9 @@ use bytes::{Bytes, BytesMut};
 use super::window::MIN_PART;
 use crate::raft::entry::Batch;
 use crate::raft::message::{
-    AppendEntries, Forward, InstallSnapshot, LogHeader, Part, RaftMessage, Whole,
+    AppendEntries, Envelope, Forward, InstallSnapshot, LogHeader, Part, RaftMessage, Whole,
 };
-use crate::raft::note::is_note;
 use crate::raft::store::SnapshotPart;
-use crate::types::message::LogPosition;
 
 /// How many incomplete messages of one peer are kept. There are several only if parts are lost, repeated or reordered.
 const MAX_INCOMPLETE: usize = 16;
@@ -27,15 +25,10 @@ impl Part {
         let (header, whole, data) = match message {
             RaftMessage::AppendEntries(append) => {
                 let batch = append.entries.as_ref()?;
-                let whole = match is_note(message) {
-                    true => Whole::Note {
-                        topic: batch.term(),
-                    },
-                    false => Whole::Entries {
-                        previous: append.previous,
-                        commit: append.commit,
-                        term: batch.term(),
-                    },
+                let whole = Whole::Entries {
+                    previous: append.previous,
+                    commit: append.commit,
+                    term: batch.term(),
                 };
                 (append.header, whole, batch.records().clone())
             }
@@ -52,6 +45,11 @@ impl Part {
                 let whole = Whole::Proposals { read: forward.read };
                 (forward.header, whole, batch.records().clone())
             }
+            RaftMessage::Note(note) => (
+                note.header,
+                Whole::Note { topic: note.format },
+                note.data.clone(),
+            ),
             _ => return None,
         };
         Some(Self::new(header, id, whole, data))
@@ -171,12 +169,11 @@ impl Incomplete {
                 let proposals = entries.map(|it| it.data).collect();
                 RaftMessage::Forward(Forward::new(header, proposals, read))
             }
-            Whole::Note { topic } => {
-                let batch = Batch::parse(1, topic, data).ok()?;
-                let header = LogHeader { term: 0, ..header };
-                let note = AppendEntries::new(header, LogPosition::default(), 0, Some(batch));
-                RaftMessage::AppendEntries(note)
-            }
+            Whole::Note { topic: format } => RaftMessage::Note(Envelope {
+                header,
+                format,
+                data,
+            }),
         })
     }
 }

@@ -3,37 +3,24 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use super::recovery::{Recovery, Transmission};
 use super::window::{Sample, Window};
-use super::{Counters, bulk_size, mark};
-use crate::raft::message::{LogHeader, Part, RaftMessage, Whole};
-use crate::raft::note::is_note;
+use super::{Counters, bulk_size};
+use crate::raft::message::{LogHeader, Mark, Part, RaftMessage, Whole};
 
 /// A mark is repeated after this share of the lease without a receipt. With the default settings, that is at each heartbeat.
 const REPEAT_SHARE: u32 = 6;
 
-/// Long messages wait until it is known whether the peer sends receipts, so a long lease must not prolong that wait.
-const MAX_FIRST_PAUSE: Duration = Duration::from_millis(85);
-
-/// After this many repeats, a peer counts as one that sends no receipts. A peer that has sent one has probably just lost the marks.
-const FIRST_REPEATS: u8 = 3;
-const LATER_REPEATS: u8 = 10;
+/// How many repeated marks await their receipts. Older ones are forgotten.
+const MAX_REPEATS: u8 = 10;
 
 /// After this many losses in a row, the path probably drops all long messages, as with a wrong MTU.
 const MAX_LOSSES: u8 = 8;
 
-/// Whether the peer sends receipts, and so understands parts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Support {
-    /// The window applies, and a message that must be cut waits.
-    Unknown,
-    Confirmed,
-    /// Messages are sent whole and at once. An occasional mark finds out whether the peer sends receipts after all.
-    Absent,
-}
-
 #[derive(Debug)]
 pub(super) struct Sender<I> {
-    support: Support,
+    /// The peer sends no receipts, so it gets each message whole and at once.
+    is_bare: bool,
     queue: VecDeque<RaftMessage<I>>,
     queued_bytes: u64,
     /// The unsent rest of the first message in the queue, once its first part is sent.
@@ -48,9 +35,7 @@ pub(super) struct Sender<I> {
     /// Since when the next receipt is awaited, and how many marks were repeated for it.
     waiting_since: Instant,
     repeats: u8,
-    /// The parts that a later receipt has overtaken. If only the log repaired a loss, with the whole message, a long one would
-    /// never cross a lossy transport.
-    lost: VecDeque<Part>,
+    recovery: Recovery,
     /// How many receipts have revealed a loss since a part last arrived.
     losses: u8,
 }
@@ -71,7 +56,7 @@ struct Unconfirmed {
 impl<I> Sender<I> {
     pub(super) fn new(now: Instant, max_part: u64) -> Self {
         Self {
-            support: Support::Unknown,
+            is_bare: false,
             queue: VecDeque::new(),
             queued_bytes: 0,
             rest: None,
@@ -83,7 +68,7 @@ impl<I> Sender<I> {
             must_mark: true,
             waiting_since: now,
             repeats: 0,
-            lost: VecDeque::new(),
+            recovery: Recovery::default(),
             losses: 0,
         }
     }
@@ -91,7 +76,7 @@ impl<I> Sender<I> {
     /// Counts a message as sent if it need not wait, and no mark must follow it.
     #[inline]
     pub(super) fn try_pass(&mut self, size: u64) -> bool {
-        if !self.queue.is_empty() || self.support == Support::Absent {
+        if !self.queue.is_empty() || self.is_bare {
             return self.queue.is_empty();
         }
         let passes = self.unmarked + size < self.window.step() && size <= self.room();
@@ -120,24 +105,29 @@ impl<I> Sender<I> {
     pub(super) fn has_notes(&self) -> bool {
         let unconfirmed = self.unconfirmed.iter().filter_map(|it| it.part.as_ref());
         self.queue.iter().take(2).any(is_note)
-            || (unconfirmed.chain(&self.lost)).any(|it| matches!(it.whole, Whole::Note { .. }))
+            || (unconfirmed.chain(self.recovery.parts()))
+                .any(|it| matches!(it.whole, Whole::Note { .. }))
     }
 
     pub(super) fn is_unanswered(&self) -> bool {
-        self.support == Support::Absent
+        self.repeats >= MAX_REPEATS
     }
 
     pub(super) fn clear_queue(&mut self) {
         (self.queue, self.queued_bytes, self.rest) = (VecDeque::new(), 0, None);
-        self.lost.clear();
+        self.recovery.overtaken.clear();
+        self.recovery.lost.clear();
     }
 
     pub(super) fn has_backlog(&self) -> bool {
-        !self.queue.is_empty() || self.unconfirmed.iter().any(|it| it.part.is_some())
+        !self.queue.is_empty()
+            || self.unconfirmed.iter().any(|it| it.part.is_some())
+            || self.recovery.parts().next().is_some()
     }
 
-    pub(super) fn must_mark(&self) -> bool {
-        self.must_mark
+    /// Whether a heartbeat or a report of the transport has caused output.
+    pub(super) fn has_news(&self) -> bool {
+        self.must_mark || self.is_bare && !self.queue.is_empty()
     }
 
     pub(super) fn poll_output(
@@ -146,30 +136,31 @@ impl<I> Sender<I> {
         header: LogHeader,
         counters: &mut Counters,
     ) -> Option<RaftMessage<I>> {
-        if std::mem::take(&mut self.must_mark) || self.unmarked >= self.window.step() {
-            return Some(mark(header, self.await_receipt(now, None, counters)));
-        }
-        if self.support == Support::Absent {
+        let must_mark = std::mem::take(&mut self.must_mark);
+        if self.is_bare {
             return self.pop();
+        }
+        if must_mark || self.unmarked >= self.window.step() {
+            let number = self.await_receipt(now, None, counters);
+            return Some(RaftMessage::Mark(Mark::new(header, number)));
         }
         if self.room() == 0 {
             return None;
         }
-        if self.lost.is_empty() && self.rest.is_none() {
+        if self.recovery.lost.is_empty() && self.rest.is_none() {
             let size = bulk_size(self.queue.front()?).unwrap_or(0);
             if size <= self.window.max_whole(self.room()) {
                 self.count(size);
                 return self.pop();
             }
         }
-        if self.support == Support::Unknown {
-            return None;
-        }
-        let mut part = self.lost.pop_front().or_else(|| self.cut(counters))?;
+        let mut part = self
+            .recovery
+            .lost
+            .pop_front()
+            .or_else(|| self.cut(counters))?;
         self.count(part.data.len() as u64);
         part.number = self.await_receipt(now, Some(part.clone()), counters);
-        // A note belongs to no term, but its parts do, like their receipts.
-        part.header.term = header.term;
         Some(RaftMessage::Part(Box::new(part)))
     }
 
@@ -229,11 +220,23 @@ impl<I> Sender<I> {
         let Ok(at) = (self.unconfirmed).binary_search_by_key(&number, |it| it.number) else {
             return self.on_late_receipt(number);
         };
-        (self.support, self.waiting_since, self.repeats) = (Support::Confirmed, now, 0);
-        let (mut covered, known_losses) = (0, self.lost.len());
-        for overtaken in self.unconfirmed.drain(..at) {
-            covered += overtaken.bytes;
-            self.lost.extend(overtaken.part);
+        (self.waiting_since, self.repeats) = (now, 0);
+        let mut covered = 0;
+        for Unconfirmed {
+            number,
+            sent_at,
+            bytes,
+            part,
+            ..
+        } in self.unconfirmed.drain(..at)
+        {
+            covered += bytes;
+            let overtaken = part.map(|part| Transmission {
+                number,
+                sent_at,
+                part,
+            });
+            self.recovery.overtaken.extend(overtaken);
         }
         let Some(confirmed) = self.unconfirmed.pop_front() else {
             return;
@@ -241,18 +244,22 @@ impl<I> Sender<I> {
         covered += confirmed.bytes;
         self.in_flight -= covered;
         counters.traffic += covered;
+        let rtt = now.saturating_duration_since(confirmed.sent_at);
+        let has_loss = (self.recovery).detect(now, rtt, counters.number, &mut self.window);
+        // A receipt takes the place of a timer, and this one comes after the overtaken parts have had their time.
+        self.must_mark |= self.unconfirmed.is_empty() && !self.recovery.overtaken.is_empty();
         let sample = Sample {
-            rtt: now.saturating_duration_since(confirmed.sent_at),
+            rtt,
             in_flight: confirmed.in_flight,
             covered,
             traffic: counters.traffic - confirmed.traffic,
             is_limited: !self.queue.is_empty(),
-            has_loss: self.lost.len() > known_losses,
+            is_recovering: self.recovery.covers(number),
         };
         self.window.learn(sample, lease);
         self.losses = match confirmed.part {
             Some(_) => 0,
-            None => self.losses + u8::from(sample.has_loss),
+            None => self.losses + u8::from(has_loss),
         };
         if self.losses >= MAX_LOSSES {
             // Short messages must get through again. They tell a follower that it lacks entries, which it then reports.
@@ -263,7 +270,7 @@ impl<I> Sender<I> {
 
     /// A part may only have been overtaken. A transport that lets short messages go first would overtake each further copy too.
     fn on_late_receipt(&mut self, number: u64) {
-        self.lost.retain(|it| it.number != number);
+        self.recovery.on_late_receipt(number, &mut self.window);
         for copy in &mut self.unconfirmed {
             copy.part.take_if(|it| it.number == number);
         }
@@ -274,34 +281,33 @@ impl<I> Sender<I> {
     #[inline]
     pub(super) fn on_heartbeat(&mut self, now: Instant, lease: impl Fn() -> Duration) {
         self.window.shrink_if_unused(now);
-        if self.unconfirmed.is_empty() {
-            return;
-        }
-        let pause = lease() / REPEAT_SHARE;
-        let (pause, max_repeats) = match self.support {
-            Support::Unknown => (pause.min(MAX_FIRST_PAUSE), FIRST_REPEATS),
-            Support::Confirmed | Support::Absent => (pause, LATER_REPEATS),
-        };
         // The time matters, because a node that was stalled gets many heartbeats at once.
-        if now < self.waiting_since + pause {
+        if self.unconfirmed.is_empty() || now < self.waiting_since + lease() / REPEAT_SHARE {
             return;
         }
-        self.waiting_since = now;
-        if self.repeats < max_repeats {
+        (self.waiting_since, self.must_mark) = (now, true);
+        if self.repeats < MAX_REPEATS {
             self.repeats += 1;
-            self.must_mark |= self.support != Support::Absent;
-            return;
+        } else if let Some(at) = (self.unconfirmed.iter()).position(|it| it.bytes == 0) {
+            self.unconfirmed.remove(at);
         }
-        (self.support, self.repeats, self.must_mark) = (Support::Absent, 0, true);
-        (self.in_flight, self.unmarked, self.rest) = (0, 0, None);
-        self.unconfirmed.clear();
-        self.lost.clear();
     }
 
-    /// The peer may return as another program.
-    pub(super) fn on_disconnected(&mut self) {
-        if self.support != Support::Unknown {
-            (self.support, self.repeats, self.must_mark) = (Support::Unknown, 0, true);
+    #[inline]
+    pub(super) fn set_bare(&mut self, is_bare: bool) {
+        if is_bare != self.is_bare {
+            (self.is_bare, self.must_mark) = (is_bare, true);
+            (self.in_flight, self.unmarked, self.rest) = (0, 0, None);
+            (self.unconfirmed, self.recovery) = Default::default();
         }
     }
+
+    /// A mark reveals what the connection has lost.
+    pub(super) fn on_disconnected(&mut self) {
+        self.must_mark |= self.unconfirmed.len() < MAX_REPEATS.into();
+    }
+}
+
+fn is_note<I>(message: &RaftMessage<I>) -> bool {
+    matches!(message, RaftMessage::Note(_))
 }

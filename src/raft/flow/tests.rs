@@ -8,7 +8,8 @@ use super::*;
 use crate::encoding::mix;
 use crate::raft::entry::Batch;
 use crate::raft::message::{AppendEntries, Forward, InstallSnapshot, Whole};
-use crate::raft::store::SnapshotPart;
+use crate::raft::store::{Snapshot, SnapshotPart};
+use crate::types::message::LogPosition;
 
 type Sent = RaftMessage<u64>;
 
@@ -68,7 +69,7 @@ impl Pair {
     fn deliver(&mut self, message: Sent) -> Option<u64> {
         assert!(message.size() as u64 <= MAX_PART + 64);
         match message {
-            RaftMessage::InstallSnapshotResponse(mark) => Some(mark.snapshot.len),
+            RaftMessage::Mark(mark) => Some(mark.number),
             RaftMessage::Part(part) => {
                 let number = part.number;
                 let whole = self.assembler.add(self.now, *part, ROOM);
@@ -158,44 +159,76 @@ fn lost_repeated_and_reordered_parts_never_corrupt_a_message() {
 }
 
 #[test]
-fn a_peer_that_answers_no_mark_gets_whole_messages_until_it_is_upgraded() {
+fn only_a_peer_that_says_it_is_bare_gets_whole_messages() {
     let (mut pair, long) = (Pair::new(), message(0, 1 << 20));
-    let beats_until_whole = |pair: &mut Pair| {
-        pair.sender.push(long.clone(), ROOM);
-        (0..20).position(|_| {
-            let outputs = pair.outputs();
-            assert!(!outputs.iter().any(|it| matches!(it, RaftMessage::Part(_))));
-            pair.beat();
-            outputs.contains(&long)
-        })
-    };
-    assert_eq!(beats_until_whole(&mut pair), Some(4));
-    assert_eq!(beats_until_whole(&mut pair), Some(0));
+    pair.sender.push(long.clone(), ROOM);
+    for _ in 0..100 {
+        assert!(!pair.outputs().contains(&long));
+        pair.beat();
+    }
+    assert!(pair.sender.is_unanswered());
+    pair.sender.set_bare(true);
+    assert!(pair.outputs() == [long.clone()]);
     assert!(pair.sender.try_pass(1 << 20));
 
-    for _ in 0..11 {
-        pair.beat();
-        pair.exchange(|_| true);
-    }
+    pair.sender.set_bare(false);
     pair.sender.push(long.clone(), ROOM);
     pair.exchange(|_| true);
-    assert!(pair.arrived == [long.clone()]);
+    assert!(pair.arrived == [long]);
+}
 
-    // The peer is rolled back.
-    pair.sender.on_disconnected();
-    assert_eq!(beats_until_whole(&mut pair), Some(4));
+/// Sends a window of parts, and confirms all but the first `skipped` after 100 ms. Returns the numbers of those.
+fn overtake(pair: &mut Pair, skipped: usize) -> Vec<u64> {
+    pair.sender.push(message(0, 1 << 20), ROOM);
+    let outputs = pair.outputs().into_iter().skip(1);
+    let mut numbers = Vec::from_iter(outputs.filter_map(|it| pair.deliver(it)));
+    pair.now += HEARTBEAT;
+    (numbers.split_off(skipped).into_iter()).for_each(|it| pair.confirm(it));
+    numbers
+}
+
+/// Confirms what is sent now after this time. Returns the offsets of the parts that leave next.
+fn next_round(pair: &mut Pair, rtt: Duration, late: &[u64]) -> Vec<u64> {
+    let numbers = Vec::from_iter(pair.outputs().into_iter().filter_map(|it| pair.deliver(it)));
+    pair.now += rtt;
+    numbers.iter().chain(late).for_each(|it| pair.confirm(*it));
+    let offset = |it| match it {
+        RaftMessage::Part(part) => Some(part.offset),
+        _ => None,
+    };
+    pair.outputs().into_iter().filter_map(offset).collect()
 }
 
 #[test]
-fn a_long_lease_does_not_prolong_the_wait_for_an_old_peer() {
-    let (mut pair, long) = (Pair::new(), message(0, 1 << 20));
-    pair.sender.push(long.clone(), ROOM);
-    for _ in 0..4 {
-        pair.outputs();
-        pair.now += HEARTBEAT;
-        pair.sender.on_heartbeat(pair.now, || LEASE * 30);
-    }
-    assert!(pair.outputs().contains(&long));
+fn a_part_that_is_late_by_less_than_an_eighth_of_a_round_trip_costs_nothing() {
+    let (mut pair, mut control) = (Pair::new(), Pair::new());
+    overtake(&mut control, 0);
+    let late = overtake(&mut pair, 2);
+    pair.now += HEARTBEAT / 9;
+    late.into_iter().for_each(|it| pair.confirm(it));
+    let expected = next_round(&mut control, HEARTBEAT, &[]);
+    assert_eq!(next_round(&mut pair, HEARTBEAT, &[]), expected);
+}
+
+#[test]
+fn the_losses_of_one_round_trip_halve_the_window_once_and_late_receipts_undo_that() {
+    let window = |skipped, arrived| {
+        let mut pair = Pair::new();
+        let late = overtake(&mut pair, skipped);
+        let offsets = next_round(&mut pair, HEARTBEAT, &late[..arrived]);
+        (offsets.len(), offsets.contains(&0))
+    };
+    let (halved, is_repeated) = window(1, 0);
+    assert!(is_repeated);
+    assert_eq!(
+        [window(3, 0), window(3, 2)],
+        [(halved, true), (halved, false)]
+    );
+    let (restored, is_repeated) = window(3, 3);
+    assert!(
+        restored + 1 >= 2 * halved && !is_repeated,
+        "{restored} {halved}"
+    );
 }
 
 #[test]

@@ -53,7 +53,8 @@ pub(super) struct Sample {
     pub(super) traffic: u64,
     /// Messages are waiting for room.
     pub(super) is_limited: bool,
-    pub(super) has_loss: bool,
+    /// It was sent before the window last shrank for a loss.
+    pub(super) is_recovering: bool,
 }
 
 impl Window {
@@ -95,15 +96,22 @@ impl Window {
         let target = self.base.saturating_add(lease / SHARE);
         let fits = u128::from(sample.in_flight) * target.as_nanos() / sample.rtt.as_nanos().max(1);
         let fits = u64::try_from(fits).map_or(u64::MAX, |it| it.saturating_add(BONUS));
-        if sample.has_loss {
-            // A transport without flow control of its own, such as UDP, drops what does not fit, including heartbeats.
-            self.bytes = MIN.max(self.bytes / 2);
-        } else if sample.rtt > target && fits < self.bytes {
+        if sample.rtt > target && fits < self.bytes {
             self.bytes = MIN.max(fits);
-        } else if sample.is_limited {
+        } else if sample.is_limited && !sample.is_recovering {
             // At most doubles per round trip, because a shaper lets a short burst pass at any speed.
             self.bytes = fits.clamp(self.bytes, self.bytes + sample.covered);
         }
+    }
+
+    /// Returns the previous size. A transport without flow control of its own, such as UDP, drops what does not fit, including heartbeats.
+    pub(super) fn halve(&mut self) -> u64 {
+        let half = MIN.max(self.bytes / 2);
+        std::mem::replace(&mut self.bytes, half)
+    }
+
+    pub(super) fn restore(&mut self, bytes: u64) {
+        self.bytes = self.bytes.max(bytes);
     }
 
     pub(super) fn shrink_if_unused(&mut self, now: Instant) {
@@ -133,7 +141,7 @@ mod tests {
                 covered: bytes,
                 traffic,
                 is_limited: true,
-                has_loss: false,
+                is_recovering: false,
             };
             window.learn(sample, LEASE);
         }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
 use super::Raft;
-use crate::raft::history::{Checkpoint, Standing};
+use crate::agreement::{Checkpoint, Standing};
 use crate::raft::store::LogStore;
 use crate::runtime::flag::Flag;
 use crate::types::id::Id;
@@ -139,8 +139,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             let saved = ready!(Pin::new(reply).poll(cx));
             save.reply = None;
             let saved = saved.map_err(|_| "the state machine has ended".to_owned())?;
-            if let (Some(checkpoint), Some(surveyor)) = (saved?, &mut self.surveyor) {
-                surveyor.history.advance(&checkpoint);
+            if let (Some(checkpoint), Some(agreement)) = (saved?, &mut self.links.agreement) {
+                agreement.history.advance(&checkpoint);
             }
         }
         match self.core.is_flushed() {

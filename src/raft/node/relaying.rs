@@ -12,9 +12,10 @@ use super::Raft;
 use super::last_save::LastSave;
 use super::oversight::Oversight;
 use super::replay::Replay;
+use crate::agreement::{Agreement, Release};
 use crate::raft::client::ClientRequest;
 use crate::raft::message::RaftMessage;
-use crate::raft::relay::{Decode, Relay, RelayPorts, Release};
+use crate::raft::relay::{Decode, Relay, RelayPorts};
 use crate::raft::session::SessionError;
 use crate::raft::store::{LogStore, SavedCommit};
 use crate::runtime::clock::{now, seed};
@@ -60,15 +61,9 @@ pub(super) fn refuse_proposal<I>(request: ClientRequest<I>) -> Option<ClientRequ
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Gives this node a relay, which replaces any earlier one.
     pub(crate) fn start_relay(&mut self, release: Release, decode: Decode) -> RelayPorts {
-        let (relay, ports) = Relay::new(seed(), now(), &self.core, release, decode);
-        let hard_state = self.state().hard_state();
-        let has_vote = hard_state
-            .membership()
-            .has_vote(self.node_id(), hard_state.disk());
-        if let Some(surveyor) = &mut self.surveyor {
-            surveyor.is_typed = true;
-            surveyor.is_new = self.core.last().index == 0 || !has_vote;
-        }
+        let (relay, ports) = Relay::new(seed(), now(), &self.core, decode);
+        let agreement = Agreement::typed(now(), &self.core.cluster(), release);
+        self.links.agreement = Some(Box::new(agreement));
         let is_founded = self.state().hard_state().membership().is_founded();
         self.relaying = Some(Box::new(Relaying {
             relay,
@@ -96,12 +91,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         from: &I,
         message: &RaftMessage<I>,
     ) -> bool {
-        let Some(relaying) = &mut self.relaying else {
+        if self.relaying.is_none() {
             return false;
-        };
-        if relaying.relay.receive_note(now, &self.core, from, message) {
-            self.pass_notes();
-            return true;
         }
         if !self.screen(from, message) {
             return true;
@@ -127,22 +118,21 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     }
 
     pub(super) fn relay_writes(&mut self, now: Instant, must_wait: bool, cx: &mut Context<'_>) {
-        if let Some(relaying) = &mut self.relaying {
+        if let (Some(relaying), Some(agreement)) = (&mut self.relaying, &mut self.links.agreement) {
             relaying.is_holding = must_wait || relaying.oversight.holds_requests;
             relaying.relay.poll_reports(now, &mut self.core, cx);
-            relaying.relay.greet_members(now, &self.core);
+            relaying.relay.poll_agreement(&self.core, agreement, cx);
             if !relaying.is_holding {
-                let transfers = self.flow.transfers(&self.core);
-                (relaying.relay).note_transfers(transfers, self.flow.notes_moved_at);
-                relaying.relay.poll_requests(now, &mut self.core, cx);
+                (relaying.relay).note_transfers(self.links.flow.transfers(&self.core));
+                (relaying.relay).poll_requests(now, &mut self.core, agreement, cx);
             }
         }
     }
 
     /// Answers reads, and carries out a stop that has waited for the relay.
     pub(super) fn relay_reads(&mut self, now: Instant, cx: &mut Context<'_>) {
-        let standing = self.history().standing;
-        let Some(relaying) = &mut self.relaying else {
+        let (Some(relaying), Some(agreement)) = (&mut self.relaying, &mut self.links.agreement)
+        else {
             return;
         };
         if let Err(reason) = relaying
@@ -154,13 +144,14 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let (applied, is_holding) = (self.applied.get(), relaying.is_holding);
         let unflushed_since = self.flusher.unflushed_since();
         (relaying.relay).record_activity(now, &self.core, applied, is_holding, unflushed_since);
-        relaying.relay.update_clearance(now, &self.core, standing);
+        relaying.relay.update_clearance(now, &self.core, agreement);
         relaying.relay.end_requests_if_removed(&self.core, cx);
         if relaying.is_stop_deferred
             && !self.core.election().drains_before_stop()
             && relaying.relay.close(now, &mut self.core)
         {
             relaying.is_stop_deferred = false;
+            agreement.close();
             // A node that was elected again would wait for the same job once more, and a second stop skips that.
             for _ in 0..=u8::from(relaying.has_begun_drain) {
                 // Only a stopped node returns an error.
@@ -171,15 +162,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         if !self.sink.is_open() {
             self.end_drain_if_idle(now);
         }
-        self.pass_notes();
         self.save_commit_if_due(now);
-    }
-
-    #[inline]
-    fn pass_notes(&mut self) {
-        if let (Some(relaying), Some(surveyor)) = (&mut self.relaying, &mut self.surveyor) {
-            relaying.relay.take_notes(&mut surveyor.survey.notes);
-        }
     }
 
     /// Returns whether a stop must wait for the relay. A job that may drain keeps the relay open, because it may still write.

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::Raft;
-use crate::raft::history::{Checkpoint, History, Standing};
+use crate::agreement::{Checkpoint, History, Standing};
 use crate::raft::store::{LogStore, SavedCommit};
 use crate::runtime::clock::now;
 use crate::types::id::Id;
@@ -51,12 +51,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let (saved, is_needed) = (&self.saved_commit, self.core.holds(&self.saved_commit));
         self.core.restore_commit(saved);
         let (is_done, done) = watch::channel(!is_needed);
-        if let (true, Some(relaying), Some(surveyor)) =
-            (is_needed, &mut self.relaying, &mut self.surveyor)
+        if let (true, Some(relaying), Some(agreement)) =
+            (is_needed, &mut self.relaying, &mut self.links.agreement)
         {
             let checked_at = checkpoint.as_ref().map_or(0, |it| it.index);
             // A restart must not let a state that differs serve until the next comparison.
-            surveyor.history = History {
+            agreement.history = History {
                 checkpoint,
                 standing: saved.history.standing,
             };
@@ -75,7 +75,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             checkpoint: None,
             standing: Standing::Trusted,
         };
-        self.surveyor.as_ref().map_or(NONE, |it| &it.history)
+        self.links.agreement.as_ref().map_or(NONE, |it| &it.history)
     }
 
     pub(super) fn is_replay_checked(&self) -> bool {

@@ -75,11 +75,11 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     }
 
     fn accept_requests(&mut self, now: Instant, cx: &mut Context<'_>) {
-        let is_checked = self.is_replay_checked();
-        let must_wait = self.surveyor.as_mut().is_some_and(|surveyor| {
-            let (applied, feeder) = (self.applied.get(), self.feeder.as_mut());
-            surveyor.update(now, &mut self.core, applied, is_checked, feeder)
-        });
+        let must_wait = self.links.agreement.is_some() && {
+            let progress = (self.applied.get(), self.is_replay_checked());
+            let node = (&mut self.core, &mut self.links);
+            (self.client.rules).exchange(now, node, progress, self.feeder.as_mut())
+        };
         self.follow_verdict();
         self.relay_writes(now, must_wait, cx);
         if must_wait {

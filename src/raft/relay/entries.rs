@@ -5,6 +5,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::agreement::CommandId;
 use crate::raft::entry::Entry;
 use crate::raft::session::{Session, SessionError, SessionLimits, SessionProposal, Sessions};
 
@@ -22,6 +23,13 @@ pub(super) enum Key {
 }
 
 impl Key {
+    pub(super) fn command(self) -> Option<CommandId> {
+        match self {
+            Self::Command { session, serial } => Some(CommandId { session, serial }),
+            Self::Open { .. } | Self::Close { .. } => None,
+        }
+    }
+
     /// `None` if no relay creates this proposal.
     pub(super) fn of(proposal: &Bytes) -> Option<Self> {
         if let Some(nonce) = nonce_of(proposal) {

@@ -247,6 +247,16 @@ impl<I: Id> Replication<I> {
         self.is_saved() && self.election.is_membership_shared()
     }
 
+    /// Purges the first entry, so that a restart and a new member start from the snapshot. A replay of the whole log would let a release
+    /// with another `Default` or `apply` change the state that the snapshot protects.
+    pub(in crate::raft) fn start_from_snapshot(&mut self) {
+        if self.terms.purged().index == 0 && self.snapshot.is_some() && self.store.written() > 0 {
+            self.terms.purge(1);
+            self.sizes.purge(1);
+            self.store.purge(self.terms.purged());
+        }
+    }
+
     /// Whether everything is written and durable.
     pub(in crate::raft) fn is_flushed(&self) -> bool {
         self.store.is_idle()

@@ -8,10 +8,10 @@ use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 
 use super::{Machine, Task};
+use crate::agreement::{Checkpoint, Digest, Field};
 use crate::diagnostics::rate_limit::LineBudget;
 use crate::encoding::document::{Decoder, FieldHash, Specimen, caught};
 use crate::raft::Client;
-use crate::raft::history::{Checkpoint, Digest, Field};
 use crate::replicated::capture::Capture;
 use crate::replicated::executable;
 use crate::replicated::state::{State, StateType};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Machine;
 use super::digests::{self, Effort};
-use crate::raft::history::{Checkpoint, Digest, Mismatch};
+use crate::agreement::{Checkpoint, Digest, Mismatch};
 use crate::replica::config::invalid_setting;
 use crate::replica::config::parse::entries;
 use crate::replica::{ReplicaConfig, ReplicaError};

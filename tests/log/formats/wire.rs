@@ -4,11 +4,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::channel::mpsc;
 use futures::{FutureExt, SinkExt};
 use proptest::prelude::*;
+use streamraft::agreement::{
+    Answer, CommandId, Digest, Finding, Note, Question, Release, Subject, Undecodable, Verdict,
+};
 use streamraft::codec::{CodecError, DEFAULT_MAX_FRAME_LEN, MessageCodec, Wire};
 use streamraft::raft::{
-    AppendEntries, AppendEntriesResponse, Batch, Conflict, Forward, InstallSnapshot,
-    InstallSnapshotResponse, LogHeader, LogLimits, MemoryLog, Part, RaftMessage, ReadIndexResponse,
-    Receipt, Snapshot, SnapshotPart, Whole,
+    AppendEntries, AppendEntriesResponse, Batch, Conflict, Envelope, Forward, InstallSnapshot,
+    InstallSnapshotResponse, Links, LogHeader, LogLimits, Mark, MemoryLog, Part, RaftMessage,
+    ReadIndexResponse, Receipt, Snapshot, SnapshotPart, Whole,
 };
 use streamraft::transport::{Payload, Queueing};
 use streamraft::{LogPosition, MembershipVersion, Message, MessageKind, MsgRouter};
@@ -90,7 +93,92 @@ fn all_kinds() -> Vec<RaftMessage<u64>> {
         part_of(Whole::Proposals { read: Some(9) }),
         part_of(Whole::Note { topic: 4 }),
         RaftMessage::Receipt(Receipt::new(head, 502)),
+        RaftMessage::Mark(Mark::new(head, 503)),
     ]
+    .into_iter()
+    .chain(notes().map(|it| RaftMessage::Note(Envelope::new(head, &it))))
+    .collect()
+}
+
+fn notes() -> [Note; 6] {
+    let (term, round, rules) = (7, 4, 2);
+    let subject = Subject {
+        index: 9,
+        is_thorough: true,
+    };
+    let verdict = Verdict::Outvoted {
+        hash: 0x207,
+        binds: true,
+    };
+    let digest = Some(Digest::exact(9, 0x207));
+    let release = Release {
+        executable: 0xe1e2,
+        platform: 3,
+        rules,
+    };
+    let finding = Finding {
+        command: CommandId {
+            session: 5,
+            serial: 6,
+        },
+        checksum: 0xcbf4_3926,
+        error: Some(Undecodable {
+            cause: "unknown variant".to_owned(),
+        }),
+    };
+    [
+        Note::Question(Question {
+            term,
+            round,
+            subject,
+            verdict,
+        }),
+        Note::Answer(Answer {
+            term,
+            round,
+            rules,
+            is_unconfirmed: true,
+            digest,
+        }),
+        Note::Greeting {
+            release,
+            wants_reply: true,
+        },
+        Note::Farewell {},
+        Note::Samples {
+            proposals: vec!["one".into()],
+        },
+        Note::Findings {
+            findings: vec![finding],
+        },
+    ]
+}
+
+#[test]
+fn a_later_release_can_add_a_field_to_each_note() {
+    for note in notes() {
+        let mut bytes = note.encode().to_vec();
+        // A map of one entry has the name of the kind, and then the map of its fields.
+        let fields = 2 + usize::from(bytes[1] & 0x1f);
+        bytes[fields] += 1;
+        bytes.extend(b"\xa4more\x92\x01\xa1x");
+        assert_eq!(Note::decode(&bytes), Some(note));
+    }
+    assert_eq!(Note::decode(b"\x81\xa5Later\x80"), None);
+}
+
+#[test]
+fn the_notes_of_protocol_1_are_still_read() {
+    for name in ["greeting", "samples", "findings"] {
+        let mut message = read(&sample(&format!("payloads/note_{name}.hex")))
+            .unwrap()
+            .unwrap();
+        let mut node = One::new(3);
+        let mut links = Links::new(&mut node.raft, 0);
+        links.receive(std::time::Instant::now(), &mut node.raft, &2, &mut message);
+        let note = format!("{:?}", crate::note_in(&message).unwrap());
+        assert!(note.to_lowercase().starts_with(name), "{note}");
+    }
 }
 
 fn positions() -> impl Strategy<Value = LogPosition> {
@@ -121,7 +209,7 @@ fn messages() -> impl Strategy<Value = RaftMessage<u64>> {
     let refused = prop::option::of((any::<u64>(), positions()));
     let data = prop::collection::vec(any::<u8>(), 0..200);
     prop_oneof![
-        (any::<u64>(), any::<u64>(), any::<u64>()).prop_map(|(term, version, round)| {
+        (any::<u64>(), any::<u64>(), 0..1_u64 << 51).prop_map(|(term, version, round)| {
             let succession = None;
             let kind = MessageKind::Heartbeat {
                 round,
@@ -193,7 +281,7 @@ fn decoding_damaged_bytes_does_not_panic() {
 #[test]
 fn decoding_any_bytes_does_not_panic() {
     let payload = prop::collection::vec(any::<u8>(), 0..100);
-    for_any(256, (payload, 0..10_u8), |(payload, tag)| {
+    for_any(256, (payload, 0..13_u8), |(payload, tag)| {
         let _ = read(&framed(&payload));
         let _ = read(&framed(
             &[&[streamraft::codec::WIRE_VERSION, tag], &*payload].concat(),
@@ -230,6 +318,13 @@ fn the_raft_wire_format_does_not_change() {
         "part_of_proposals",
         "part_of_note",
         "receipt",
+        "mark",
+        "question",
+        "answer",
+        "greeting",
+        "farewell",
+        "samples",
+        "findings",
     ];
     for (name, message) in names.into_iter().zip(all_kinds()) {
         let name = format!("payloads/{name}.hex");
@@ -246,7 +341,7 @@ fn messages_of_unknown_kinds_are_read_and_never_sent() {
     let newer = [before, &[0x55, 1, 2, 3]].concat();
     let unknown = election(MessageKind::Unknown);
     assert_eq!(read(&framed(&newer)).unwrap(), Some(unknown.clone().into()));
-    for tag in [10, 0x7f] {
+    for tag in [12, 0x7f] {
         let newer = framed(&[streamraft::codec::WIRE_VERSION + 1, tag, 1, 2, 3]);
         assert_eq!(read(&newer).unwrap(), Some(RaftMessage::Unknown));
     }

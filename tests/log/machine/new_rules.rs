@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use streamraft::agreement::Note;
 use streamraft::codec::Wire;
 use streamraft::raft::{
     Applied, Batch, ClientError, LogLimits, Raft, RaftMessage, Session, SessionError,
@@ -131,6 +132,10 @@ async fn a_node_that_is_about_to_join_holds_the_switch_back() {
     assert_eq!(log.count("rules 1 are waiting for the members"), 1);
 }
 
+fn is_report(message: &RaftMessage<u64>) -> bool {
+    matches!(crate::note_in(message), Some(Note::Answer(_)))
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_report_of_another_round_term_or_cluster_allows_nothing() {
     let mut group = Group::new(2, LogLimits::default());
@@ -141,19 +146,25 @@ async fn a_report_of_another_round_term_or_cluster_allows_nothing() {
     for [round, term, cluster] in [[1, 0, 0], [0, 1, 0], [0, 0, 1], [0, 0, 0]] {
         let mut caught = None;
         let mut is_other = |_, message: &RaftMessage<u64>| {
-            if let RaftMessage::Report(report) = message {
-                caught = Some(*report);
+            if is_report(message) {
+                caught = Some(message.clone());
             }
             caught.is_none()
         };
         poll_fn(|cx| group.poll_while(cx, &mut is_other)).await;
         let mut report = caught.unwrap();
-        report.rules = 1;
-        report.header.round -= u64::from(round);
-        report.header.term -= u64::from(term);
-        report.header.cluster_id ^= cluster;
+        crate::alter_note(&mut report, |note| {
+            let Note::Answer(it) = note else {
+                unreachable!()
+            };
+            (it.rules, it.round, it.term) =
+                (1, it.round - u64::from(round), it.term - u64::from(term));
+        });
+        if let RaftMessage::Note(envelope) = &mut report {
+            envelope.header.cluster_id ^= cluster;
+        }
         let leader = group.nodes.get_mut(&1).unwrap();
-        leader.on_receive(2, RaftMessage::Report(report));
+        leader.on_receive(2, report);
         let rules = u32::from(round + term + cluster == 0).to_string();
         assert_eq!(write(&mut group, "").await.unwrap(), rules);
     }
@@ -166,7 +177,7 @@ async fn the_first_session_of_a_new_cluster_gets_the_allowed_rules() {
         release(node, 1, 1);
     }
     // The first reports are lost with the rest of their messages.
-    let is_other = |_, message: &RaftMessage<u64>| !matches!(message, RaftMessage::Report(_));
+    let is_other = |_, message: &RaftMessage<u64>| !is_report(message);
     poll_fn(|cx| group.poll_while(cx, is_other)).await;
     let client = group.client(1);
     assert!(group.until(client.session()).await.unwrap().id() >= 1 << 52);
@@ -194,7 +205,7 @@ async fn a_report_names_its_cluster_to_the_mesh() {
         release(node, 0, 0);
     }
     let is_other = |_, message: &RaftMessage<u64>| {
-        let is_report = matches!(message, RaftMessage::Report(_));
+        let is_report = is_report(message);
         assert!(!is_report || message.cluster_id().is_some(), "{message:?}");
         !is_report
     };

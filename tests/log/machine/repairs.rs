@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt};
+use streamraft::agreement::Note;
 use streamraft::raft::{
     Applied, AppliedStream, LeaderFinder, LogLimits, Raft, RaftMessage, Session, SessionError,
 };
@@ -151,18 +152,21 @@ async fn asking(limits: LogLimits) -> (Group, AppliedStream, RaftMessage<u64>) {
     group.run(ms(500)).await;
     let mut question = None;
     let mut is_other = |_, message: &RaftMessage<u64>| {
-        if let RaftMessage::AppendEntries(asked) = message
-            && asked.header.term == 0
-        {
-            question = Some(asked.clone());
+        if let Some(Note::Question(_)) = crate::note_in(message) {
+            question = Some(message.clone());
         }
         question.is_none()
     };
     poll_fn(|cx| group.poll_while(cx, &mut is_other)).await;
     let mut question = question.unwrap();
-    question.previous.index = 1;
+    crate::alter_note(&mut question, |note| {
+        let Note::Question(it) = note else {
+            unreachable!()
+        };
+        it.subject.index = 1;
+    });
     group.client(1).compare_states(false);
-    (group, applied, RaftMessage::AppendEntries(question))
+    (group, applied, question)
 }
 
 #[tokio::test(start_paused = true)]

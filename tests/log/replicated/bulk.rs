@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::channel::mpsc;
 use futures::future::{self, join, ready, try_join_all};
-use futures::{Sink, SinkExt, Stream, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt, TryStreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
@@ -125,7 +125,9 @@ struct Network {
     mbit: AtomicU64,
     latency: Duration,
     loss: f64,
-    /// Behaves like the links of a bare `Replication`, which need long frames and answer no marks.
+    /// How many messages in 100 arrive 2 ms late, so that later ones overtake them.
+    late: u32,
+    /// Behaves like the links of a bare `Replication`, which says that it is one, needs long frames and answers no marks.
     is_old: AtomicBool,
     /// One bit for each node that receives nothing.
     deaf: AtomicU64,
@@ -148,7 +150,7 @@ impl Network {
         let transports = (0..).zip(received).map(|(id, received)| {
             let (uplink, sent) = mpsc::unbounded();
             let ((wire, mut arriving), inboxes) = (mpsc::unbounded(), inboxes.clone());
-            tokio::spawn(Arc::clone(&network).transmit(id, sent, wire));
+            tokio::spawn(Arc::clone(&network).transmit(id, sent, wire, inboxes.clone()));
             tokio::spawn(async move {
                 while let Some((at, (to, message))) = arriving.next().await {
                     if at > Instant::now() {
@@ -168,14 +170,19 @@ impl Network {
         id: u64,
         mut sent: mpsc::UnboundedReceiver<Letter>,
         wire: mpsc::UnboundedSender<(Instant, Letter)>,
+        inboxes: Vec<mpsc::UnboundedSender<Letter>>,
     ) {
         let (mut free_at, mut rng) = (Instant::now(), StdRng::seed_from_u64(id));
-        while let Some((to, message)) = sent.next().await {
+        while let Some((to, mut message)) = sent.next().await {
             let (mut codec, mut frame) = (MessageCodec::new(), BytesMut::new());
             if self.is_old.load(Relaxed) {
                 codec = codec.max_frame_len(LogLimits::default().frame_len());
-                if matches!(message, RaftMessage::Receipt(_)) {
-                    continue;
+                match &mut message {
+                    RaftMessage::Receipt(_) => continue,
+                    RaftMessage::Election(it) => {
+                        it.profile.iter_mut().for_each(|it| it.is_bare = true)
+                    }
+                    _ => {}
                 }
             }
             codec.encode(message, &mut frame).unwrap();
@@ -186,7 +193,13 @@ impl Network {
             let letter = (to, codec.decode(&mut frame).unwrap().unwrap());
             if !rng.random_bool(self.loss) && self.deaf.load(Relaxed) & 1 << to == 0 {
                 let arrival = free_at + self.latency;
-                wire.unbounded_send((arrival, letter)).unwrap();
+                if self.late > 0 && rng.random_ratio(self.late, 100) {
+                    let inbox = inboxes[to as usize].clone();
+                    let deliver = move |()| inbox.unbounded_send((id, letter.1));
+                    tokio::spawn(sleep_until(arrival + ms(2)).map(deliver));
+                } else {
+                    wire.unbounded_send((arrival, letter)).unwrap();
+                }
             }
         }
     }
@@ -335,6 +348,21 @@ async fn a_long_fast_link_carries_the_largest_write_in_one_round_trip_once_it_is
 }
 
 #[tokio::test(start_paused = true)]
+async fn messages_that_overtake_each_other_hardly_slow_a_long_link() {
+    let mut took = Vec::new();
+    for late in [0, 10] {
+        let network = Network {
+            latency: ms(75),
+            late,
+            ..Network::new(1_000)
+        };
+        let (cluster, _) = network.start(3, LogLimits::default()).await;
+        took.push(cluster.write(&[1], 3, LARGEST).await);
+    }
+    assert!(took[1] < took[0] * 3 / 2, "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_returning_follower_gets_a_large_entry_once() {
     let (cluster, network) = Network::new(20).start(3, LogLimits::default()).await;
     cluster.write(&[0], 1, 10).await;
@@ -361,7 +389,7 @@ async fn the_largest_write_crosses_a_transport_that_loses_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn peers_that_send_no_receipts_get_whole_messages() {
+async fn peers_that_say_they_are_bare_get_whole_messages() {
     let network = Network {
         is_old: true.into(),
         ..Network::new(1_000)

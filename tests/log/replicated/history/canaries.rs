@@ -1,18 +1,15 @@
 //! A command that a running member cannot decode is refused without effect, and that check stops no other write.
 
-use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::thread::{self, ThreadId};
 
-use bytes::BytesMut;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use streamraft::Message;
-use streamraft::codec::MessageCodec;
-use streamraft::raft::{Batch, LogHeader, RaftMessage};
+use streamraft::raft::RaftMessage;
 use streamraft::replicated::{ReplicatedHandle, RequestError, StateMachine};
-use support::sample::assert_sample;
 use support::traces::listen;
 use tokio::time::Instant;
-use tokio_util::codec::Encoder;
 use tracing::Level;
 
 use super::{Lenient, crash, run_with, stop};
@@ -185,37 +182,38 @@ async fn members_of_one_release_exchange_nothing_for_a_write() {
     assert_eq!(write.await.unwrap(), Ok(()));
 }
 
+/// This thread polls the nodes. The user's `Deserialize` could otherwise cost them their lease.
 #[tokio::test(start_paused = true)]
-async fn the_notes_keep_their_format() {
-    let (mut group, [_, id, _], _) = three::<Lenient>(short_log()).await;
-    let (canary, mut notes) = (update(&mut group, id).await, BTreeMap::new());
-    tokio::spawn(async move { canary.write(Command::Order(7)).await });
-    run_with(&mut group, ms(1_000), |[from, _], message| {
-        let RaftMessage::AppendEntries(note) = message else {
-            return;
-        };
-        let Some(parts) = note.entries.as_ref().filter(|_| note.header.term == 0) else {
-            return;
-        };
-        // The executable, the platform and the session vary, so they are replaced.
-        let (name, varying) = match parts.term() {
-            3 if from == id => ("greeting", 0..12),
-            4 => ("samples", 1..9),
-            5 => ("findings", 0..0),
-            _ => return,
-        };
-        let mut part = parts.entries().next().unwrap().data.to_vec();
-        part[varying].fill(0xee);
-        note.entries = Batch::of_proposals(1, parts.term(), [part]);
-        let mut stored = note.clone();
-        stored.header = LogHeader::new(0, 0);
-        notes.entry(name).or_insert(stored);
-    })
-    .await;
-    assert_eq!(notes.len(), 3);
-    for (name, note) in notes {
-        let (message, mut frame) = (RaftMessage::<u64>::AppendEntries(note), BytesMut::new());
-        MessageCodec::new().encode(message, &mut frame).unwrap();
-        assert_sample(&format!("payloads/note_{name}.hex"), &frame);
+async fn a_command_is_decoded_outside_the_poll_of_its_node() {
+    static THREADS: Mutex<Vec<ThreadId>> = Mutex::new(Vec::new());
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Watchful;
+
+    #[derive(Serialize)]
+    struct Refused;
+
+    impl<'de> Deserialize<'de> for Refused {
+        fn deserialize<D: serde::Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+            THREADS.lock().unwrap().push(thread::current().id());
+            Err(serde::de::Error::custom("never valid"))
+        }
     }
+
+    impl StateMachine for Watchful {
+        type Command = Refused;
+        type Answer = ();
+
+        fn apply(&mut self, _: Refused, _: u32) {}
+    }
+
+    let (mut group, [_, id, _], _) = three::<Watchful>(short_log()).await;
+    let canary = update(&mut group, id).await;
+    let refused = group.until(canary.write(Command::Order(7))).await;
+    assert!(
+        matches!(&refused, Err(RequestError::Invalid(it)) if it.contains("never valid")),
+        "{refused:?}"
+    );
+    let threads = THREADS.lock().unwrap();
+    assert!(!threads.is_empty() && !threads.contains(&thread::current().id()));
 }

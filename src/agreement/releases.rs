@@ -1,13 +1,11 @@
 //! Which release each member runs. Two nodes greet each other once when either of them starts, so an idle cluster sends nothing more.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BufMut};
+use serde::{Deserialize, Serialize};
 
-use super::Outbox;
-use crate::raft::note::Topic;
-use crate::raft::replication::Replication;
+use super::{Cluster, Note, Outbox};
 use crate::types::id::Id;
 
 /// How often the members are checked for changes, and the first and the longest pause between two greetings without a reply.
@@ -24,11 +22,11 @@ const QUARANTINE: Duration = Duration::from_secs(10);
 /// release only for this time after either node has started.
 const OTHER_PLATFORM: Duration = Duration::from_secs(3_600);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Release {
-    pub(crate) executable: u64,
-    pub(crate) platform: u32,
-    pub(crate) rules: u32,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    pub executable: u64,
+    pub platform: u32,
+    pub rules: u32,
 }
 
 impl Release {
@@ -36,21 +34,6 @@ impl Release {
     fn differs(self, other: Self, age: Duration) -> bool {
         let is_port = self.platform != other.platform && self.rules == other.rules;
         self.executable != other.executable && (!is_port || age < OTHER_PLATFORM)
-    }
-
-    fn encode(self) -> Vec<u8> {
-        let mut bytes = self.executable.to_le_bytes().to_vec();
-        bytes.put_u32_le(self.platform);
-        bytes.put_u32_le(self.rules);
-        bytes
-    }
-
-    fn decode(mut bytes: &[u8]) -> Option<Self> {
-        Some(Self {
-            executable: bytes.try_get_u64_le().ok()?,
-            platform: bytes.try_get_u32_le().ok()?,
-            rules: bytes.try_get_u32_le().ok()?,
-        })
     }
 }
 
@@ -94,20 +77,18 @@ impl<I: Id> Releases<I> {
     }
 
     #[inline]
-    pub(super) fn poll(&mut self, now: Instant, log: &Replication<I>, outbox: &mut Outbox<I>) {
-        if self.check_at.is_some_and(|at| at <= now) && log.state().leader().is_some() {
-            self.greet(now, log, outbox);
+    pub(super) fn poll(&mut self, now: Instant, cluster: &Cluster<'_, I>, outbox: &mut Outbox<I>) {
+        if self.check_at.is_some_and(|at| at <= now) && cluster.state.leader().is_some() {
+            self.greet(now, cluster, outbox);
         }
     }
 
     #[cold]
-    fn greet(&mut self, now: Instant, log: &Replication<I>, outbox: &mut Outbox<I>) {
+    fn greet(&mut self, now: Instant, cluster: &Cluster<'_, I>, outbox: &mut Outbox<I>) {
         self.joined_at.get_or_insert(now);
         self.check_at = Some(now + FIRST_PAUSE);
-        let members: BTreeSet<_> = log
-            .members()
-            .filter(|id| *id != log.election().node_id())
-            .collect();
+        let (mut members, greeting) = (cluster.members(), self.greeting(true));
+        members.remove(cluster.me);
         self.peers.retain(|id, _| members.contains(id));
         for id in members {
             let peer = self.peers.entry(id.clone()).or_insert(Peer::unknown(now));
@@ -115,10 +96,7 @@ impl<I: Id> Releases<I> {
                 && *greet_at <= now
             {
                 (*greet_at, *pause) = (now + *pause, MAX_PAUSE.min(*pause * 2));
-                outbox.push_back((
-                    id.clone(),
-                    Topic::Greeting.note(log, 1, [self.own.encode()]),
-                ));
+                outbox.send(id, greeting.clone());
             }
         }
         self.refresh(now);
@@ -145,28 +123,37 @@ impl<I: Id> Releases<I> {
             .is_none_or(|at| has_unknown && now < at + GRACE);
     }
 
-    /// The commit index of a greeting is 1 if its sender `wants_reply`.
+    fn greeting(&self, wants_reply: bool) -> Note {
+        let release = self.own;
+        Note::Greeting {
+            release,
+            wants_reply,
+        }
+    }
+
     pub(super) fn on_greeting(
         &mut self,
         now: Instant,
-        log: &Replication<I>,
-        (from, part, wants_reply): (&I, &[u8], bool),
+        from: &I,
+        (release, wants_reply): (Release, bool),
         outbox: &mut Outbox<I>,
     ) {
-        let known = Release::decode(part).map(|release| Peer::Known {
-            release,
-            since: now,
-        });
-        self.peers.insert(
+        (self.peers).insert(
             from.clone(),
-            known.unwrap_or(Peer::unknown(now + MAX_PAUSE)),
+            Peer::Known {
+                release,
+                since: now,
+            },
         );
         if wants_reply && self.check_at.is_some() {
-            outbox.push_back((
-                from.clone(),
-                Topic::Greeting.note(log, 0, [self.own.encode()]),
-            ));
+            outbox.send(from, self.greeting(false));
         }
+        self.refresh(now);
+    }
+
+    pub(super) fn on_farewell(&mut self, now: Instant, from: &I) {
+        self.peers
+            .insert(from.clone(), Peer::unknown(now + MAX_PAUSE));
         self.refresh(now);
     }
 
@@ -187,12 +174,10 @@ impl<I: Id> Releases<I> {
         self.refresh(now);
     }
 
-    /// Tells the members with other releases to stop waiting for this node.
-    pub(super) fn close(&mut self, log: &Replication<I>, outbox: &mut Outbox<I>) {
+    pub(super) fn close(&mut self, outbox: &mut Outbox<I>) {
         self.is_starting = false;
         if self.check_at.take().is_some() {
-            let farewell = |id: &I| (id.clone(), Topic::Greeting.note(log, 0, [b""]));
-            outbox.extend(self.others.keys().map(farewell));
+            (self.others.keys()).for_each(|id| outbox.send(id, Note::Farewell {}));
         }
     }
 }
@@ -218,16 +203,5 @@ mod tests {
                 [Duration::ZERO, OTHER_PLATFORM].map(|age| release(1, 1, 1).differs(other, age));
             assert_eq!(found, differs, "{other:?}");
         }
-    }
-
-    #[test]
-    fn a_greeting_keeps_its_format_and_a_later_release_may_extend_it() {
-        let bytes = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0more";
-        let release = Release::decode(bytes).unwrap();
-        assert_eq!(
-            (release.executable, release.platform, release.rules),
-            (1, 2, 3)
-        );
-        assert_eq!(release.encode(), bytes[..16]);
     }
 }

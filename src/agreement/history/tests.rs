@@ -1,6 +1,6 @@
-use super::Finding::{Majority, Pending, Split};
 use super::Standing::{Doubted, Outvoted, Trusted, Unconfirmed};
 use super::*;
+use crate::agreement::{Field, Fields, Mismatch};
 
 const OTHER: u64 = 0x400;
 
@@ -14,34 +14,38 @@ fn digest() -> Arc<Digest> {
 #[test]
 fn a_verdict_decides_the_standing_and_the_checkpoint() {
     let (old, new) = (Some(5), Some(9));
-    for (before, finding, hash, binds, awaits_rules, after, checkpoint) in [
-        (Trusted, Majority, 0x101, true, false, Trusted, new),
-        (Doubted, Majority, 0x202, false, true, Trusted, new),
-        (Outvoted, Majority, 0x202, true, false, Trusted, new),
-        (Trusted, Majority, OTHER, true, false, Outvoted, None),
-        (Trusted, Majority, OTHER, true, true, Doubted, old),
-        (Trusted, Majority, OTHER, false, true, Doubted, old),
-        (Trusted, Majority, OTHER, false, false, Trusted, old),
-        (Trusted, Split, 0x202, true, false, Doubted, old),
-        (Trusted, Split, OTHER, false, true, Doubted, old),
-        (Trusted, Split, OTHER, false, false, Trusted, old),
-        (Outvoted, Split, OTHER, true, false, Outvoted, old),
-        (Unconfirmed, Majority, 0x202, false, true, Trusted, new),
-        (Unconfirmed, Majority, OTHER, true, false, Outvoted, None),
-        (Unconfirmed, Majority, OTHER, false, true, Unconfirmed, old),
-        (Unconfirmed, Split, OTHER, true, false, Unconfirmed, old),
-        (Trusted, Pending, OTHER, true, false, Trusted, old),
-        (Outvoted, Pending, 0x202, true, false, Outvoted, old),
+    let hash = digest().complete;
+    let (shared, pending) = (Verdict::Shared { hash }, Verdict::Pending);
+    let outvoted = |binds| Verdict::Outvoted { hash, binds };
+    let split = |binds| Verdict::Split { hash, binds };
+    for (before, verdict, awaits_rules, after, checkpoint) in [
+        (Trusted, shared, false, Trusted, new),
+        (Doubted, shared, true, Trusted, new),
+        (Outvoted, shared, false, Trusted, new),
+        (Trusted, outvoted(true), false, Outvoted, None),
+        (Trusted, outvoted(true), true, Doubted, old),
+        (Trusted, outvoted(false), true, Doubted, old),
+        (Trusted, outvoted(false), false, Trusted, old),
+        (Trusted, split(true), false, Doubted, old),
+        (Trusted, split(false), true, Doubted, old),
+        (Trusted, split(false), false, Trusted, old),
+        (Outvoted, split(true), false, Outvoted, old),
+        (Unconfirmed, shared, true, Trusted, new),
+        (Unconfirmed, outvoted(true), false, Outvoted, None),
+        (Unconfirmed, outvoted(false), true, Unconfirmed, old),
+        (Unconfirmed, split(true), false, Unconfirmed, old),
+        (Trusted, pending, false, Trusted, old),
+        (Outvoted, pending, false, Outvoted, old),
     ] {
         let mut history = History {
             checkpoint: Some(Digest::exact(5, 1).into()),
             standing: before,
         };
-        history.judge(&digest(), Verdict::new(finding, hash, binds), awaits_rules);
+        history.judge(&digest(), verdict, awaits_rules);
         assert_eq!(
             (history.standing, history.checkpoint.map(|it| it.index)),
             (after, checkpoint),
-            "{before:?} {finding:?} {hash:x} {binds} {awaits_rules}"
+            "{before:?} {verdict:?} {awaits_rules}"
         );
     }
 }
@@ -50,8 +54,8 @@ fn a_verdict_decides_the_standing_and_the_checkpoint() {
 fn an_older_comparison_and_a_pending_verdict_leave_the_checkpoint() {
     let checkpoint = Some(digest());
     for (digest, verdict) in [
-        (Digest::exact(8, OTHER), Verdict::new(Majority, OTHER, true)),
-        (Digest::exact(10, OTHER), Verdict::default()),
+        (Digest::exact(8, OTHER), Verdict::Shared { hash: OTHER }),
+        (Digest::exact(10, OTHER), Verdict::Pending),
     ] {
         let mut history = History {
             checkpoint: checkpoint.clone(),
@@ -67,29 +71,16 @@ fn an_older_comparison_and_a_pending_verdict_leave_the_checkpoint() {
 
 #[test]
 fn an_empty_state_is_judged_like_any_other() {
-    for (hash, standing, checkpoint) in [(0, Trusted, Some(10)), (OTHER, Outvoted, None)] {
-        let (mut history, digest) = (History::default(), Digest::exact(10, hash).into());
-        history.judge(&digest, Verdict::new(Majority, 0, true), false);
+    let (hash, binds) = (0, true);
+    for (verdict, standing, checkpoint) in [
+        (Verdict::Shared { hash }, Trusted, Some(10)),
+        (Verdict::Outvoted { hash, binds }, Outvoted, None),
+    ] {
+        let mut history = History::default();
+        history.judge(&Digest::exact(10, hash).into(), verdict, false);
         assert_eq!(
             (history.standing, history.checkpoint.map(|it| it.index)),
             (standing, checkpoint)
-        );
-    }
-}
-
-#[test]
-fn a_verdict_keeps_its_format() {
-    for (verdict, number) in [
-        (Verdict::NEVER, 0),
-        (Verdict::default(), 1),
-        (Verdict::new(Pending, 0x207, true), 0x205),
-        (Verdict::new(Majority, 0x207, false), 0x202),
-        (Verdict::new(Majority, 0, true), 6),
-        (Verdict::new(Split, u64::MAX, true), u64::MAX),
-    ] {
-        assert_eq!(
-            (verdict.encode(), Verdict::decode(number)),
-            (number, verdict)
         );
     }
 }

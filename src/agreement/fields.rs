@@ -1,24 +1,42 @@
 //! [`Fields`]: the hashes of a state's fields, by which releases with different types compare their states.
 
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, Bytes};
+use serde::{Deserialize, Serialize};
 
 /// One field in all its records. Names and paths are hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Field {
-    pub(crate) path: u32,
+pub struct Field {
+    pub path: u32,
     /// The path of the enclosing field.
-    pub(crate) parent: u32,
-    pub(crate) name: u32,
-    pub(crate) hash: u64,
+    pub parent: u32,
+    pub name: u32,
+    pub hash: u64,
     /// Whether it is empty or holds its default. `None`: it has the same short value in all records, and was not tested.
-    pub(crate) is_default: Option<bool>,
+    pub is_default: Option<bool>,
 }
 
 const IS_DEFAULT: [Option<bool>; 3] = [None, Some(false), Some(true)];
 
 /// Sorted by path. There are none if they are unknown.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Fields(Vec<Field>);
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(into = "Bytes", try_from = "Bytes")]
+pub struct Fields(Vec<Field>);
+
+impl From<Fields> for Bytes {
+    fn from(fields: Fields) -> Self {
+        let mut bytes = Vec::new();
+        fields.encode(&mut bytes);
+        bytes.into()
+    }
+}
+
+impl TryFrom<Bytes> for Fields {
+    type Error = &'static str;
+
+    fn try_from(bytes: Bytes) -> Result<Self, Self::Error> {
+        Self::decode(&bytes).ok_or("invalid fields")
+    }
+}
 
 impl FromIterator<Field> for Fields {
     fn from_iter<T: IntoIterator<Item = Field>>(fields: T) -> Self {
@@ -29,11 +47,11 @@ impl FromIterator<Field> for Fields {
 }
 
 impl Fields {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn get(&self, path: u32) -> Option<&Field> {
+    pub fn get(&self, path: u32) -> Option<&Field> {
         let at = self.0.binary_search_by_key(&path, |it| it.path).ok()?;
         self.0.get(at)
     }
@@ -57,7 +75,7 @@ impl Fields {
     }
 
     /// Writes the path, the parent, the name, the hash and a byte for each field, little-endian.
-    pub(in crate::raft) fn encode(&self, to: &mut Vec<u8>) {
+    pub fn encode(&self, to: &mut Vec<u8>) {
         for field in &self.0 {
             for number in [field.path, field.parent, field.name] {
                 to.put_u32_le(number);
@@ -67,7 +85,7 @@ impl Fields {
         }
     }
 
-    pub(in crate::raft) fn decode(mut bytes: &[u8]) -> Option<Self> {
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut fields = Vec::new();
         while !bytes.is_empty() {
             fields.push(Field {

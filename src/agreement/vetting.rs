@@ -2,26 +2,17 @@
 //!
 //! While members run other [releases](super::releases), the node that takes a write first sends the command to them, and waits until
 //! one member of each release has decoded it. The leader plays no part, so it makes no difference which release leads.
-//!
-//! A part of a [`Topic::Samples`] is a proposal. A part of a [`Topic::Findings`] is the proposal's [`SampleId`], and the error, if any.
-//! Both are subject to [flow control](crate::raft::flow), so they delay no heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+use std::{error, fmt, mem};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
-use super::entries::Key;
 use super::releases::{Release, Releases};
-use super::writes::batches;
-use super::{MAX_NOTES, Outbox};
+use super::{Cluster, CommandId, Finding, Note, Outbox, Undecodable, batches};
 use crate::diagnostics::rate_limit::LineBudget;
-use crate::raft::message::{LogHeader, RaftMessage};
-use crate::raft::note::Topic;
-use crate::raft::replication::Replication;
-use crate::raft::session::SessionRequest;
 use crate::types::id::Id;
-use crate::types::message::MessageKind;
 
 /// When a command is sent again, and when its write goes on without a finding. Both wait while a slow link is delivering commands.
 const RETRY: Duration = Duration::from_millis(400);
@@ -30,113 +21,123 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// The longest wait even for such a link. The write itself can take twice as long again, and a caller's default timeout is 10 s.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 
-/// Decodes a command, and drops the result.
-pub(crate) type Decode = fn(&[u8]) -> Result<(), String>;
+/// While this many bytes of samples wait to be decoded, further ones are dropped. Their senders repeat them.
+const MAX_SAMPLES: usize = 16 << 20;
 
-/// The session and the serial number of a command, and the CRC-32 of its proposal. A client may reuse the number of a refused command.
-type SampleId = [u8; 20];
+/// The bytes that a proposal takes in a note, besides its own.
+const OVERHEAD: usize = 5;
 
-fn sample_id(proposal: &[u8]) -> Option<SampleId> {
-    let checksum = crc32fast::hash(proposal).to_le_bytes();
-    [proposal.get(1..17)?, &checksum].concat().try_into().ok()
+/// A member cannot decode a command.
+#[derive(Debug)]
+pub struct Refusal<I> {
+    member: I,
+    error: Undecodable,
 }
+
+impl<I: fmt::Debug> fmt::Display for Refusal<I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { member, error } = self;
+        write!(
+            f,
+            "the member {member:?} runs another release, which {error}: send this command only after all members are updated, which \
+             `rules()` shows if you raise `RULES`"
+        )
+    }
+}
+
+impl<I: fmt::Debug> error::Error for Refusal<I> {}
 
 /// A command that waits for its findings.
 #[derive(Debug)]
 struct Trial<I> {
-    id: SampleId,
+    checksum: u32,
     /// When the command was first sent, and when last.
     sent: Option<(Instant, Instant)>,
     /// When each member was first asked.
     asked: BTreeMap<I, Instant>,
     /// The executables that have decoded it.
     passed: BTreeSet<u64>,
-    refusal: Option<String>,
+    refusal: Option<Refusal<I>>,
 }
 
 /// What becomes of the commands that are due.
-#[derive(Debug, Default)]
-pub(super) struct Decision {
-    pub(super) refused: Vec<(Key, String)>,
+#[derive(Debug)]
+pub struct Decision<I> {
+    pub refused: Vec<(CommandId, Refusal<I>)>,
     /// Later commands of their sessions must wait behind these, to keep their order.
-    pub(super) waiting: BTreeSet<Key>,
+    pub waiting: BTreeSet<CommandId>,
+}
+
+impl<I> Decision<I> {
+    pub(super) fn new() -> Self {
+        let (refused, waiting) = Default::default();
+        Self { refused, waiting }
+    }
 }
 
 #[derive(Debug)]
-pub(super) struct Vetting<I> {
-    releases: Releases<I>,
-    decode: Decode,
-    trials: BTreeMap<Key, Trial<I>>,
+pub struct Vetting<I> {
+    pub(super) releases: Releases<I>,
+    trials: BTreeMap<CommandId, Trial<I>>,
     /// The term of the last decision.
     term: u64,
     /// For each other release, the member that was the first to pass the latest command.
     fastest: BTreeSet<I>,
     /// When a link last made progress with notes.
-    pub(super) moved_at: Option<Instant>,
+    pub moved_at: Option<Instant>,
     lines: LineBudget,
-    pub(super) greetings: Outbox<I>,
+    /// The proposals that this node must decode for other members, and their bytes.
+    samples: (Vec<(I, Vec<Bytes>)>, usize),
 }
 
 impl<I: Id> Vetting<I> {
-    pub(super) fn new(now: Instant, release: Release, decode: Decode) -> Self {
+    pub(super) fn new(now: Instant, release: Release) -> Self {
         Self {
             releases: Releases::new(now, release),
-            decode,
             trials: BTreeMap::new(),
             term: 0,
             fastest: BTreeSet::new(),
             moved_at: None,
             lines: LineBudget::default(),
-            greetings: Outbox::new(),
+            samples: (Vec::new(), 0),
         }
     }
 
+    /// The proposals whose commands this node must decode, by member. That runs the user's code, so it is up to the driver.
     #[inline]
-    pub(super) fn poll(&mut self, now: Instant, log: &Replication<I>) {
-        self.releases.poll(now, log, &mut self.greetings);
+    pub fn take_samples(&mut self) -> Vec<(I, Vec<Bytes>)> {
+        mem::take(&mut self.samples).0
     }
 
-    pub(super) fn close(&mut self, log: &Replication<I>) {
-        self.releases.close(log, &mut self.greetings);
-    }
-
-    /// Whether commands need no [`decide`](Self::decide).
+    /// Whether commands may enter the log without a check.
     #[inline]
-    pub(super) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         !self.releases.is_starting && self.releases.others.is_empty() && self.trials.is_empty()
     }
 
-    /// Takes all proposals that were never sent to a leader, and sends the new ones to the other releases.
     #[cold]
     pub(super) fn decide<'a>(
         &mut self,
         now: Instant,
-        log: &Replication<I>,
-        proposals: impl Iterator<Item = (Key, &'a Bytes)>,
+        cluster: &Cluster<'_, I>,
+        proposals: impl Iterator<Item = (CommandId, &'a Bytes)>,
         outbox: &mut Outbox<I>,
-    ) -> Decision {
-        let commands: BTreeMap<_, _> = proposals
-            .filter(|(key, _)| matches!(key, Key::Command { .. }))
-            .collect();
+    ) -> Decision<I> {
+        let commands = BTreeMap::from_iter(proposals);
         self.trials.retain(|key, _| commands.contains_key(key));
         // Nothing is repeated while there is no leader, so that time must not count against a member.
-        if std::mem::replace(&mut self.term, log.state().term()) != self.term {
+        if mem::replace(&mut self.term, cluster.state.term()) != self.term {
             self.trials.values_mut().for_each(Trial::forget_sends);
         }
-        self.give_up_overdue(now, log);
+        self.give_up_overdue(now, cluster.me);
         let (mut earlier, mut decision, mut samples) = (
-            std::mem::take(&mut self.trials),
-            Decision::default(),
+            mem::take(&mut self.trials),
+            Decision::new(),
             BTreeMap::<_, Vec<_>>::new(),
         );
         let others = &self.releases.others;
         for (key, proposal) in commands {
-            let Some(mut trial) = earlier
-                .remove(&key)
-                .or_else(|| sample_id(proposal).map(Trial::new))
-            else {
-                continue;
-            };
+            let mut trial = earlier.remove(&key).unwrap_or_else(|| Trial::new(proposal));
             if let Some(refusal) = trial.refusal {
                 decision.refused.push((key, refusal));
                 continue;
@@ -158,8 +159,11 @@ impl<I: Id> Vetting<I> {
             }
         }
         for (member, proposals) in samples {
-            send(Topic::Samples, log, &member, proposals, outbox);
+            for proposals in batches(proposals, cluster.max_message, |it| it.len() + OVERHEAD) {
+                outbox.send(&member, Note::Samples { proposals });
+            }
         }
+        debug_assert!((decision.refused.iter()).all(|it| !decision.waiting.contains(&it.0)));
         decision
     }
 
@@ -194,7 +198,7 @@ impl<I: Id> Vetting<I> {
     }
 
     /// A slow or dead member must not stop the writes.
-    fn give_up_overdue(&mut self, now: Instant, log: &Replication<I>) {
+    fn give_up_overdue(&mut self, now: Instant, me: &I) {
         let is_late = |(first, _)| self.has_waited(now, first, PATIENCE) || first + MAX_WAIT <= now;
         let others = &self.releases.others;
         let has_asked_all = |trial: &Trial<I>| {
@@ -210,7 +214,7 @@ impl<I: Id> Vetting<I> {
             {
                 if self.lines.take(now).is_ok() {
                     tracing::warn!(
-                        node = ?log.election().node_id(), ?member,
+                        node = ?me, ?member,
                         "a member with another release has not checked a command in time, so writes go on without it. If it \
                          cannot decode one of them, it stops until it is updated"
                     );
@@ -220,111 +224,60 @@ impl<I: Id> Vetting<I> {
         }
     }
 
-    /// Returns whether it has consumed the message.
-    #[inline]
+    /// Returns `false` for a note of the survey.
     pub(super) fn receive(
         &mut self,
         now: Instant,
-        log: &Replication<I>,
-        (from, message): (&I, &RaftMessage<I>),
+        from: &I,
+        note: Note,
         outbox: &mut Outbox<I>,
     ) -> bool {
-        match message {
-            RaftMessage::AppendEntries(note) if note.header.term == 0 => {
-                // A release outlasts terms, so only the cluster must match.
-                let term = log.state().term();
-                log.is_from_member(
-                    from,
-                    LogHeader {
-                        term,
-                        ..note.header
-                    },
-                ) && self.on_note(now, log, (from, message), outbox)
+        match note {
+            Note::Greeting {
+                release,
+                wants_reply,
+            } => {
+                (self.releases).on_greeting(now, from, (release, wants_reply), outbox);
             }
-            RaftMessage::Election(it) if matches!(it.kind, MessageKind::Disconnected { .. }) => {
-                self.releases.on_disconnected(now, from);
-                false
+            Note::Farewell {} => self.releases.on_farewell(now, from),
+            Note::Samples { proposals } if self.samples.1 < MAX_SAMPLES => {
+                let bytes = proposals.iter().map(|it| it.len() + size_of::<Bytes>());
+                self.samples.1 += bytes.sum::<usize>() + size_of::<(I, Vec<Bytes>)>();
+                self.samples.0.push((from.clone(), proposals));
             }
-            _ => false,
-        }
-    }
-
-    #[cold]
-    fn on_note(
-        &mut self,
-        now: Instant,
-        log: &Replication<I>,
-        (from, message): (&I, &RaftMessage<I>),
-        outbox: &mut Outbox<I>,
-    ) -> bool {
-        if let Some((note, parts)) = Topic::Greeting.find(message) {
-            let part = parts.entries().next().map(|it| it.data).unwrap_or_default();
-            (self.releases).on_greeting(
-                now,
-                log,
-                (from, &part, note.commit == 1),
-                &mut self.greetings,
-            );
-        } else if let Some((_, parts)) = Topic::Samples.find(message) {
-            if outbox.len() < MAX_NOTES {
-                let findings = parts.entries().filter_map(|it| self.examine(&it.data));
-                send(Topic::Findings, log, from, findings.collect(), outbox);
+            Note::Samples { .. } => {}
+            Note::Findings { findings } => {
+                for finding in findings {
+                    self.on_finding(from, finding);
+                }
             }
-        } else if let Some((_, parts)) = Topic::Findings.find(message) {
-            for part in parts.entries() {
-                self.on_finding(from, &part.data);
-            }
-        } else {
-            return false;
+            Note::Question(_) | Note::Answer(_) => return false,
         }
         true
     }
 
-    fn examine(&self, proposal: &[u8]) -> Option<Bytes> {
-        let error = (self.decode)(proposal.get(SessionRequest::OVERHEAD..)?).err();
-        let error = error
-            .map(|it| format!("cannot decode the command: {it}"))
-            .unwrap_or_default();
-        Some(
-            [&sample_id(proposal)?[..], error.as_bytes()]
-                .concat()
-                .into(),
-        )
-    }
-
-    fn on_finding(&mut self, from: &I, finding: &[u8]) -> Option<()> {
-        let (id, error) = finding.split_first_chunk::<{ size_of::<SampleId>() }>()?;
-        let mut numbers = &id[..];
-        let (session, serial) = (
-            numbers.try_get_u64_le().ok()?,
-            numbers.try_get_u64_le().ok()?,
-        );
-        let trial = self
-            .trials
-            .get_mut(&Key::Command { session, serial })
-            .filter(|it| it.id == *id)?;
-        if error.is_empty() {
+    fn on_finding(&mut self, from: &I, finding: Finding) -> Option<()> {
+        let trial = self.trials.get_mut(&finding.command);
+        let trial = trial.filter(|it| it.checksum == finding.checksum)?;
+        if let Some(error) = finding.error {
+            let member = from.clone();
+            trial.refusal = Some(Refusal { member, error });
+        } else {
             let others = &self.releases.others;
             let executable = others.get(from)?;
             if trial.passed.insert(*executable) && !self.fastest.contains(from) {
                 (self.fastest).retain(|id| others.get(id).is_some_and(|it| it != executable));
                 self.fastest.insert(from.clone());
             }
-        } else {
-            trial.refusal = Some(format!(
-                "the member {from:?} runs another release, which {}: send this command only after all members are updated, which \
-                 `rules()` shows if you raise `RULES`",
-                String::from_utf8_lossy(error).replace(char::is_control, "_")
-            ));
         }
         Some(())
     }
 }
 
 impl<I> Trial<I> {
-    fn new(id: SampleId) -> Self {
+    fn new(proposal: &[u8]) -> Self {
         Self {
-            id,
+            checksum: crc32fast::hash(proposal),
             sent: None,
             asked: BTreeMap::new(),
             passed: BTreeSet::new(),
@@ -336,16 +289,4 @@ impl<I> Trial<I> {
         self.sent = None;
         self.asked.clear();
     }
-}
-
-/// Packs the parts into as few notes as the limit for a message allows.
-fn send<I: Id>(
-    topic: Topic,
-    log: &Replication<I>,
-    to: &I,
-    parts: Vec<Bytes>,
-    outbox: &mut Outbox<I>,
-) {
-    let notes = batches(parts, log.limits().get_message()).into_iter();
-    outbox.extend(notes.map(|it| (to.clone(), topic.note(log, 0, it))));
 }

@@ -1,0 +1,102 @@
+//! [`Member`]: which digest this node makes for the leader, and what it concludes about its own state.
+
+use std::time::{Duration, Instant};
+
+use super::{Cluster, History, Machine, Question, Standing, Subject, Verdict, Wants};
+use crate::types::id::Id;
+
+/// How long a node waits before it repeats a digest that has failed.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// What this run of the node has learned about its state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    /// The node has started without a log or a vote, and has not joined a cluster yet.
+    New,
+    /// Its standing can still be that of another release.
+    #[default]
+    Unjudged,
+    Judged,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Member {
+    stage: Stage,
+    /// Only the digests of a typed state can be made more thorough.
+    is_typed: bool,
+    /// From the leader's latest question.
+    subject: Subject,
+    verdict: Verdict,
+    /// The digest for which the state machine was last asked.
+    requested: Subject,
+    /// When to repeat that request, whose digest has failed.
+    retry_at: Option<Instant>,
+}
+
+impl Member {
+    pub(super) fn typed<I: Id>(cluster: &Cluster<'_, I>) -> Self {
+        let is_new = cluster.last == 0 || !cluster.has_vote();
+        Self {
+            stage: if is_new { Stage::New } else { Stage::Unjudged },
+            is_typed: true,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn on_question(&mut self, question: &Question) {
+        (self.subject, self.verdict) = (question.subject, question.verdict);
+        self.subject.is_thorough &= self.is_typed;
+    }
+
+    /// A node that joins a cluster replays its history through an `apply` that nothing has checked. A founder has no history to change.
+    #[inline]
+    pub(super) fn note_joining<I: Id>(&mut self, cluster: &Cluster<'_, I>, history: &mut History) {
+        if self.stage == Stage::New && cluster.state.hard_state().membership().is_founded() {
+            self.stage = Stage::Unjudged;
+            if !cluster.has_vote() {
+                history.join();
+            }
+        }
+    }
+
+    pub(super) fn judge<I: Id>(
+        &mut self,
+        cluster: &Cluster<'_, I>,
+        machine: &Machine<'_>,
+        history: &mut History,
+    ) {
+        if let Some(digest) = machine.digest
+            && (digest.index, Some(digest.complete)) == (self.subject.index, self.verdict.hash())
+        {
+            debug_assert!(self.stage != Stage::New, "a leader judges only members");
+            self.stage = Stage::Judged;
+            history.judge(digest, self.verdict, machine.newest > machine.in_force);
+        }
+        // No comparison would ever clear a node that is left alone, or that was restarted under a leader that judges nobody.
+        let is_stranded = self.verdict == Verdict::Never && self.stage != Stage::Judged;
+        let is_alone = match cluster.state.voters() {
+            [voter] => voter == cluster.me || history.standing != Standing::Unconfirmed,
+            voters => voters.is_empty(),
+        };
+        if !machine.compares || is_alone || is_stranded {
+            history.trust();
+        }
+    }
+
+    pub(super) fn request_digest(&mut self, now: Instant, machine: &Machine<'_>) -> Wants {
+        let (mut wants, subject) = (Wants::default(), self.subject);
+        // An idle cluster compares the same entry again and again, so no new request would come.
+        if machine.failed != 0 && *self.retry_at.get_or_insert(now + RETRY) <= now {
+            (wants.forgets_failure, self.retry_at) = (true, None);
+            if machine.failed == self.requested.index {
+                self.requested.index = 0;
+            }
+        }
+        let is_stricter = subject.is_thorough && !self.requested.is_thorough;
+        if machine.compares && (is_stricter || subject.index != self.requested.index) {
+            self.requested = subject;
+            wants.digest = Some(subject).filter(|it| it.index != 0);
+        }
+        wants
+    }
+}

@@ -93,7 +93,7 @@ run_both_levels() { # OPTION ..
 part optimized release 'whole services, compiled as for production' "${library[@]}" tests/services
 part_optimized() { STREAMRAFT_SEED=0 STREAMRAFT_SEEDS=6 run_both_levels --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
 
-part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/encoding*' 'src/raft*' 'src/replicated*' tests/log 'tests/services/replicated*'
+part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/agreement*' 'src/encoding*' 'src/raft*' 'src/replicated*' tests/log 'tests/services/replicated*'
 part_logs() {
   with_seeds 500 100000 run --test log -- random:: --nocapture
   with_seeds 100 10000 run --test log -- linear::simulated --nocapture
@@ -103,7 +103,7 @@ part_logs() {
 }
 
 part log-past shared 'typed state with a past of restarts, new ids and short-lived clients is as small as a fresh one' \
-  "${core[@]}" 'src/encoding*' 'src/raft*' 'src/replicated*' tests/log
+  "${core[@]}" 'src/agreement*' 'src/encoding*' 'src/raft*' 'src/replicated*' tests/log
 part_log_past() { with_seeds 4 2000 run --test log -- replicated::past::random --ignored --nocapture; }
 
 # `tests/long` runs the smallest searches of all models.

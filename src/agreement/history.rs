@@ -71,7 +71,7 @@ impl History {
             Verdict::Outvoted { binds, .. } | Verdict::Split { binds, .. }
                 if binds || awaits_rules =>
             {
-                self.doubt()
+                self.doubt();
             }
             // A node with the older rules cannot tell a wrong state from the new fields of its peers.
             _ => {}

@@ -176,7 +176,7 @@ pub(crate) fn decode_lossy<T: Serialize + DeserializeOwned>(
     let (value, rest) = match from_bytes::<T>(document) {
         Ok(value) => (value, Cow::Borrowed(document)),
         Err(error) => {
-            let rest = denied::strip(document, decoder).ok_or(error)?;
+            let rest = denied::strip(document, decoder, &error).ok_or(error)?;
             (from_bytes(&rest)?, Cow::Owned(rest))
         }
     };

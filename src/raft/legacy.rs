@@ -99,7 +99,7 @@ impl<I: Id> Legacy<I> {
                 return *message = RaftMessage::Mark(Mark::new(it.header, it.snapshot.len));
             }
             RaftMessage::Note(it) if it.format == Envelope::FORMAT => {
-                return self.learn(log, from, true);
+                return self.learn(log, from, it.data != Note::Farewell {}.encode());
             }
             RaftMessage::Note(it) => (
                 it.header,

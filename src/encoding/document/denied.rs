@@ -12,40 +12,55 @@ const MAX_REMOVED: usize = 64;
 /// Returns the document without the default fields that the type rejects. `None`: that does not make it readable.
 ///
 /// A type rejects a field right after its name, so the position at which a decode fails shows the field. If serde has buffered the record,
-/// as for an internally tagged enum, the position shows none. All default fields are removed then.
+/// as for an internally tagged enum, only its error names the field. After a rewording, such a document would be refused, which loses nothing.
 #[cold]
-pub(super) fn strip(document: &[u8], decoder: Decoder<'_>) -> Option<Vec<u8>> {
+pub(super) fn strip(document: &[u8], decoder: Decoder<'_>, error: &str) -> Option<Vec<u8>> {
     let (names, mut removed) = (Names::default(), BTreeSet::<Vec<u8>>::new());
     let end = for_each_field(document, &names, |_| {}).ok()?;
     let ids = document.get(end..)?.as_chunks().0;
     let defaults = BTreeSet::from_iter(ids.iter().copied().map(u64::from_le_bytes));
-    let (mut rest, mut is_buffered) = (document.to_vec(), false);
-    while !defaults.is_empty() && !is_buffered && removed.len() < MAX_REMOVED {
-        let (at, mut rejected, mut starts) = (decoder.failure(&rest).0, None, Vec::new());
-        for_each_field(&rest, &Names::default(), |field| {
-            rejected = rejected
-                .take()
-                .or((field.key.end == at).then(|| field.name.to_vec()));
-        })
-        .ok()?;
-        is_buffered = rejected.is_none();
-        if rejected.is_some_and(|name| !removed.insert(name)) {
-            return None;
-        }
+    let (mut rest, mut error) = (document.to_vec(), error.to_owned());
+    while !defaults.is_empty()
+        && removed.len() < MAX_REMOVED
+        && removed.insert(rejected(&rest, decoder, &error)?)
+    {
+        let mut starts = Vec::new();
         for_each_field(document, &names, |field| {
-            if (is_buffered || removed.contains(field.name)) && defaults.contains(&field.id()) {
-                removed.insert(field.name.to_vec());
+            if removed.contains(field.name) && defaults.contains(&field.id()) {
                 starts.push(field.key.start);
             }
         })
         .ok()?;
         rest = remove(document, starts).ok()?;
-        if let Ok(value) = (decoder.decode)(&rest) {
-            return (caught(|| has_no_new_values(document, &*value, &removed)) == Ok(true))
-                .then_some(rest);
+        match (decoder.decode)(&rest) {
+            Ok(value) if caught(|| has_no_new_values(document, &*value, &removed)) == Ok(true) => {
+                return Some(rest);
+            }
+            Ok(_) => break,
+            Err(next) => error = next,
         }
     }
     None
+}
+
+/// The name of the field that has caused this error.
+fn rejected(document: &[u8], decoder: Decoder<'_>, error: &str) -> Option<Vec<u8>> {
+    let (at, mut name) = (decoder.failure(document).0, None);
+    for_each_field(document, &Names::default(), |field| {
+        if field.key.end == at {
+            name = Some(field.name.to_vec());
+        }
+    })
+    .ok()?;
+    name.or_else(|| {
+        Some(
+            error
+                .strip_prefix("unknown field `")?
+                .split_once('`')?
+                .0
+                .into(),
+        )
+    })
 }
 
 /// Another struct of this release may know a field with a removed name, and have filled in another default than the writer's.

@@ -33,11 +33,19 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    /// The innermost job of this node that the calling thread is in.
-    pub(super) fn current(node: &Arc<Shared>) -> Option<Self> {
-        let is_own = |job: &&Self| job.node == Arc::as_ptr(node).addr();
+    /// The innermost job, or the innermost guard, of this node that the calling thread is in.
+    pub(super) fn current(node: &Arc<Shared>, is_guarded: bool) -> Option<Self> {
+        let is_own =
+            |job: &&Self| job.node == Arc::as_ptr(node).addr() && job.is_guarded == is_guarded;
         let found = ENTERED.try_with(|jobs| jobs.borrow().iter().rfind(is_own).copied());
         found.ok()?
+    }
+
+    /// The job that binds a handle here. A guard of a later term does not free the work of an earlier one.
+    fn binding(node: &Arc<Shared>, inherited: Option<Self>) -> Option<Self> {
+        let job = Self::current(node, false).or(inherited).into_iter();
+        job.chain(Self::current(node, true))
+            .min_by_key(|it| it.token)
     }
 }
 
@@ -109,7 +117,7 @@ impl Fence {
     /// The fence of a clone that the calling thread makes now.
     pub(crate) fn inherit(&self, node: &Arc<Shared>) -> Self {
         match self {
-            Self::OfCaller(job) => Self::OfCaller(Job::current(node).or(*job)),
+            Self::OfCaller(job) => Self::OfCaller(Job::binding(node, *job)),
             Self::During(..) | Self::Off => self.clone(),
         }
     }
@@ -118,7 +126,7 @@ impl Fence {
     pub(crate) fn token(&self, node: &Arc<Shared>) -> Result<Option<Token>, Refusal> {
         match self {
             Self::OfCaller(job) => {
-                let of_job = Job::current(node).or(*job).map(|it| it.token);
+                let of_job = Job::binding(node, *job).map(|it| it.token);
                 Ok(of_job.or_else(|| node.holders.get()?.token()))
             }
             Self::During(owner, token) if Arc::ptr_eq(owner, node) => Ok(Some(*token)),
@@ -134,8 +142,8 @@ impl Fence {
 
     /// The term of the guard under which the calling thread polls a write. The argument of `write_through` is made before that call.
     pub(crate) fn token_of_guard(&self, node: &Arc<Shared>) -> Option<Token> {
-        let job = Job::current(node).filter(|_| matches!(self, Self::OfCaller(_)))?;
-        job.is_guarded.then_some(job.token)
+        let job = Job::current(node, true).filter(|_| matches!(self, Self::OfCaller(_)));
+        job.map(|it| it.token)
     }
 }
 

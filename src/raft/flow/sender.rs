@@ -161,6 +161,8 @@ impl<I> Sender<I> {
             .or_else(|| self.cut(counters))?;
         self.count(part.data.len() as u64);
         part.number = self.await_receipt(now, Some(part.clone()), counters);
+        // A message can wait in the relay while the term changes, but only a part of this term gets a receipt.
+        part.header.term = header.term;
         Some(RaftMessage::Part(Box::new(part)))
     }
 

@@ -185,6 +185,7 @@ fn a_peer_gets_the_forms_of_the_protocol_that_it_has_shown_last() {
         election(heartbeat(), None),
         form(GREETING, 0, 1, Some(&RELEASE[..16])),
         form(GREETING, 0, 0, Some(&[])),
+        RaftMessage::Note(Envelope::new(log().header(), &Note::Farewell {})),
         RaftMessage::Election(Message::disconnected(false)),
     ];
     let mut legacy = Legacy::new();

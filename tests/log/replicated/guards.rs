@@ -88,3 +88,27 @@ async fn write_through_and_during_bind_a_write_to_the_term_of_a_guard() {
         assert_eq!(fences(way).await, is_bound, "{name}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_guard_of_a_later_term_does_not_free_the_clone_of_an_earlier_one() {
+    let id = NodeId::new("a").unwrap();
+    let config = Config::with_id(id.clone(), [id]).unwrap();
+    let mut node = Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap();
+    let (bank, applying) = node.replicate::<Bank>();
+    let (cache, loader) = node.leadership().with_cache(async |_| Ok(()));
+    tokio::spawn(join3(applying, loader, node.count()));
+    let guard = async || match cache.route(ms(10_000)).await {
+        Ok(StateRoute::Here(guard)) => guard,
+        other => panic!("{other:?}"),
+    };
+    let first = guard().await;
+    let clone = first
+        .write_through(async { Ok(bank.clone()) })
+        .await
+        .unwrap();
+    first.reload();
+    drop(first);
+    let write = async { Ok(clone.write(deposit(1)).await) };
+    let written = guard().await.write_through(write).await.unwrap();
+    assert_eq!(written, Err(RequestError::TermEnded));
+}

@@ -1,6 +1,6 @@
 use super::Standing::{Doubted, Outvoted, Trusted, Unconfirmed};
 use super::*;
-use crate::agreement::{Field, Fields, Mismatch};
+use crate::agreement::{Field, Mismatch};
 
 const OTHER: u64 = 0x400;
 

@@ -295,6 +295,11 @@ impl<I> Sender<I> {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn window_bytes(&self) -> u64 {
+        self.window.bytes()
+    }
+
     #[inline]
     pub(super) fn set_bare(&mut self, is_bare: bool) {
         if is_bare != self.is_bare {

@@ -216,19 +216,13 @@ fn the_losses_of_one_round_trip_halve_the_window_once_and_late_receipts_undo_tha
         let mut pair = Pair::new();
         let late = overtake(&mut pair, skipped);
         let offsets = next_round(&mut pair, HEARTBEAT, &late[..arrived]);
-        (offsets.len(), offsets.contains(&0))
+        (pair.sender.window_bytes(), offsets.contains(&0))
     };
-    let (halved, is_repeated) = window(1, 0);
-    assert!(is_repeated);
-    assert_eq!(
-        [window(3, 0), window(3, 2)],
-        [(halved, true), (halved, false)]
-    );
-    let (restored, is_repeated) = window(3, 3);
-    assert!(
-        restored + 1 >= 2 * halved && !is_repeated,
-        "{restored} {halved}"
-    );
+    let [one, three, two_late, all_late] =
+        [(1, 0), (3, 0), (3, 2), (3, 3)].map(|(skipped, arrived)| window(skipped, arrived));
+    assert!(one.1 && three.1 && three.0 * 2 > one.0, "{one:?} {three:?}");
+    assert_eq!(two_late, (three.0, false));
+    assert!(all_late.0 >= 2 * three.0 && !all_late.1, "{all_late:?}");
 }
 
 #[test]

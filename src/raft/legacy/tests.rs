@@ -10,7 +10,8 @@ use crate::types::membership::MembershipVersion;
 use crate::types::message::Message;
 
 fn log() -> Replication<u64> {
-    let (config, limits) = (Config::with_id(1, [1, 2, 3]).unwrap(), LogLimits::default());
+    let config = Config::with_id(1, [1, 2, 3]).unwrap().seed(1).first_term(1);
+    let limits = LogLimits::default();
     Replication::new(config, limits, MemoryLog::new().recovered(), Instant::now()).unwrap()
 }
 

@@ -180,7 +180,7 @@ impl Network {
                 match &mut message {
                     RaftMessage::Receipt(_) => continue,
                     RaftMessage::Election(it) => {
-                        it.profile.iter_mut().for_each(|it| it.is_bare = true)
+                        it.profile.iter_mut().for_each(|it| it.is_bare = true);
                     }
                     _ => {}
                 }
@@ -195,7 +195,7 @@ impl Network {
                 let arrival = free_at + self.latency;
                 if self.late > 0 && rng.random_ratio(self.late, 100) {
                     let inbox = inboxes[to as usize].clone();
-                    let deliver = move |()| inbox.unbounded_send((id, letter.1));
+                    let deliver = move |()| inbox.unbounded_send((id, letter.1)).is_ok();
                     tokio::spawn(sleep_until(arrival + ms(2)).map(deliver));
                 } else {
                     wire.unbounded_send((arrival, letter)).unwrap();

@@ -289,7 +289,7 @@ async fn a_job_binds_no_other_code_of_its_task_even_while_it_holds_terms() {
     let mut cluster = Cluster::new().await;
     let mut job = pin!(cluster.view.each(async |term| {
         let _item = term.gate(stream::repeat(())).next().await;
-        pending().await
+        pending::<()>().await;
     }));
     let mut idle = pin!(cluster.view.each(async |_term| pending().await));
     let jobs = timeout(ms(100), join(&mut job, &mut idle));

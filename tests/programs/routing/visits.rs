@@ -16,6 +16,7 @@ use support::program::own_test;
 use support::seeds::number;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
+use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, NoTls};
 
 use crate::ms;
@@ -26,14 +27,12 @@ type Visits = Mutex<HashMap<String, i64>>;
 /// The variable with the database's address, which makes a process a replica.
 const DATABASE: &str = "STREAMRAFT_TEST_VISITS";
 
+const ALL_COUNTS: &str = "select customer, count from visits";
+
 const CUSTOMERS: usize = 12;
 
 fn cache(shares: Shares, db: Database) -> (StatefulShares<Visits>, impl Future<Output = ()>) {
-    shares.clone().with_cache(async move |share, token| {
-        let mut counts = db.claim(share, token).await?;
-        counts.retain(|customer, _| shares.share_of(customer) == share);
-        Ok(Mutex::new(counts))
-    })
+    shares.with_cache(async move |share, token| Ok(Mutex::new(db.claim(share, token).await?)))
 }
 
 #[rustfmt::skip]
@@ -47,7 +46,7 @@ async fn visit(visits: &StatefulShares<Visits>, db: &Database, name: &str) -> Re
         StateRoute::There(address) => return Ok(format!("forward it to {address}")),
     };
     let share = visits.shares().share_of(name);
-    let write = db.add(share, guard.token(), name);
+    let write = db.add(share, guard.token(), name, crc32fast::hash(name.as_bytes()));
     let count = guard.write_through(write).await?;
     // Concurrent visits can return out of order.
     let mut counts = guard.state().lock().unwrap();
@@ -116,16 +115,20 @@ impl Database {
             client
                 .execute(&statement("claim_fence"), &[&fence, &token])
                 .await?;
-            counts(client).await
+            let share = i64::from(share);
+            counts(client, &statement("select customer"), &[&share]).await
         })
         .await
     }
 
-    async fn add(&self, share: u32, token: Token, customer: &str) -> Result<i64, Error> {
+    async fn add(&self, share: u32, token: Token, customer: &str, hash: u32) -> Result<i64, Error> {
         let (fence, token) = (format!("visits/{share}"), i64::try_from(token.get())?);
         self.call(async |client| {
             let row = client
-                .query_one(&statement("check_fence"), &[&fence, &token, &customer])
+                .query_one(
+                    &statement("check_fence"),
+                    &[&fence, &token, &customer, &i64::from(hash)],
+                )
                 .await?;
             Ok(row.get(0))
         })
@@ -133,8 +136,12 @@ impl Database {
     }
 }
 
-async fn counts(client: &Client) -> Result<HashMap<String, i64>, tokio_postgres::Error> {
-    let rows = client.query(&statement("select customer"), &[]).await?;
+async fn counts(
+    client: &Client,
+    query: &str,
+    values: &[&(dyn ToSql + Sync)],
+) -> Result<HashMap<String, i64>, tokio_postgres::Error> {
+    let rows = client.query(query, values).await?;
     Ok(rows.iter().map(|it| (it.get(0), it.get(1))).collect())
 }
 
@@ -154,7 +161,7 @@ async fn client(visits: &StatefulShares<Visits>, db: &Database, name: String) {
             Ok(Err(_)) | Err(_) => println!("\nunknown"),
         }
         let stored = db
-            .call(async |it| counts(it).await)
+            .call(async |it| counts(it, ALL_COUNTS, &[]).await)
             .await
             .unwrap_or_default();
         if let Ok(StateRoute::Here(guard)) = visits.route(&name, ms(100)).await {
@@ -202,6 +209,7 @@ async fn every_acknowledged_visit_survives_kills_and_freezes() {
     let address = format!("host={} user=test dbname=postgres", server.folder.display());
     let admin = connect(&address).await.unwrap();
     let script = crate::fences::sql("create or replace") + &statement("create table");
+    let script = script + ";" + &statement("create index");
     admin.batch_execute(&script).await.unwrap();
 
     let mut command = own_test(
@@ -240,7 +248,7 @@ async fn every_acknowledged_visit_survives_kills_and_freezes() {
         let _ = replica.kill();
         output += &replica.finish().1;
     }
-    let stored = counts(&admin).await.unwrap();
+    let stored = counts(&admin, ALL_COUNTS, &[]).await.unwrap();
     let mut visits = BTreeMap::<_, BTreeSet<_>>::new();
     for (customer, count) in output.lines().filter_map(acknowledged) {
         assert!(

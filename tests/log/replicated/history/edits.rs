@@ -1,6 +1,6 @@
 //! A release that makes every safe edit of the guide's "Change the types" is deployed and rolled back, with each container attribute.
 
-use std::cell::Cell;
+use std::sync::RwLock;
 
 use serde::{Deserialize, Deserializer, Serialize};
 use streamraft::raft::{LogLimits, Raft};
@@ -14,9 +14,14 @@ use crate::ms;
 use crate::node::{Group, Troubled, config};
 use crate::replicated::{short_log, start, three};
 
-thread_local! {
-    /// The attributes under test. Each further type of state would take seconds to compile.
-    static SHAPE: Cell<&'static str> = const { Cell::new("") };
+/// The attributes under test. Each further type of state would take seconds to compile.
+static SHAPE: RwLock<&str> = RwLock::new("");
+
+/// The nodes also decode on other threads, so only one test at a time can set `SHAPE`.
+static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+fn shape() -> &'static str {
+    *SHAPE.read().unwrap()
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -111,7 +116,7 @@ macro_rules! shapes {
 
         impl Default for $order {
             fn default() -> Self {
-                match SHAPE.get() {
+                match shape() {
                     $(stringify!($name) => Self::$name($wrapper $(::$variant)? (Default::default())),)*
                     _ => unreachable!(),
                 }
@@ -120,7 +125,7 @@ macro_rules! shapes {
 
         impl<'a> Deserialize<'a> for $order {
             fn deserialize<D: Deserializer<'a>>(from: D) -> Result<Self, D::Error> {
-                match SHAPE.get() {
+                match shape() {
                     $(stringify!($name) => Deserialize::deserialize(from).map(Self::$name),)*
                     _ => unreachable!(),
                 }
@@ -246,16 +251,17 @@ async fn roll<T: StateMachine<Answer = usize, Command: Default>>(
         let shop = deploy::<T>(group, [id, size], store);
         *count += 1;
         let written = group.until(shop.write(T::Command::default())).await;
-        assert_eq!(written, Ok(*count), "{}: {:?}", SHAPE.get(), group.failures);
+        assert_eq!(written, Ok(*count), "{}: {:?}", shape(), group.failures);
         group.run(ms(7_000)).await;
-        assert!(shop.is_ready(), "{}", SHAPE.get());
+        assert!(shop.is_ready(), "{}", shape());
     }
 }
 
 async fn update_and_roll_back(shapes: &[&'static str]) {
+    let _turn = TURN.lock().await;
     let (log, _guard) = listen(Level::WARN);
     for (shape, size) in shapes.iter().flat_map(|it| [(it, 1), (it, 3)]) {
-        SHAPE.set(shape);
+        *SHAPE.write().unwrap() = shape;
         // A digest tests the fields of this many orders in a shortened copy.
         let (mut group, mut count) = (Group::default(), 40);
         let shops = Vec::from_iter(

@@ -107,7 +107,7 @@ pub trait Wire: Payload + 'static {
 
 /// How many kinds of [`MessageKind`] have a form on the wire: all but the last two. The same with all features, because nodes with
 /// different features must understand each other.
-const KNOWN_KINDS: u32 = 9;
+const KNOWN_KINDS: u32 = 10;
 
 /// The number of [`MessageKind::Heartbeat`].
 const HEARTBEAT: u8 = 4;

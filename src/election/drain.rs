@@ -173,9 +173,7 @@ impl<I: Id> Election<I> {
         self.outbox.state_changed = true;
         match then {
             Then::Transfer => {
-                if self.is_successor_unready() {
-                    self.cancel_transfer();
-                }
+                self.review_transfer(now);
                 let successor = self.state.transferring_to().cloned();
                 self.state.set_transferring_to(None);
                 let index = successor.as_ref().and_then(|id| self.index_of(id));
@@ -193,5 +191,6 @@ impl<I: Id> Election<I> {
             Then::Leave => self.step_aside(now, true),
             Then::Stop => self.shut_down(now),
         }
+        self.release_all();
     }
 }

@@ -91,7 +91,12 @@ impl<I: Id> Legacy<I> {
                 | MessageKind::HeartbeatResponse { .. }
                 | MessageKind::Disconnected { .. } = it.kind
                 {
-                    self.learn(log, from, it.profile.is_some());
+                    // A node that is stopping may return as any release.
+                    self.learn(
+                        log,
+                        from,
+                        it.profile.is_some_and(|it| !it.condition.is_stopping),
+                    );
                 }
                 return;
             }

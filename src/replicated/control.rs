@@ -172,6 +172,9 @@ fn start_transfer(raft: &mut Raft<DiskLog>, to: Option<NodeId>) -> Result<NodeId
         Err(Error::TransferToUnfit { .. }) => refused(format!(
             "{to} is unfit, may not lead, or has not answered this leader: choose another voter"
         )),
+        Err(Error::TransferToUnready { reason, .. }) => refused(format!(
+            "{to} {reason}: choose another voter, or try again later"
+        )),
         Err(error) => Err(RequestError::Unavailable(error.to_string())),
     }
 }

@@ -102,8 +102,8 @@ impl<I: Id> TinyRaft<I> {
     /// leader cancels the transfer with a warning after another election timeout, or if the voter is unreachable when the work has finished.
     ///
     /// # Errors
-    /// Fails if this node is not the leader or has stopped, if the target is this node, a non-voter or unfit, or if
-    /// another transfer is in progress.
+    /// Fails if this node is not the leader or has stopped, if the target is this node, a non-voter, unfit or stopping, if it has
+    /// lost more jobs than this node, or if another transfer is in progress.
     pub fn transfer(&mut self, to: I) -> Result<(), Error> {
         self.put(Inbound::FromSelf(Command::Transfer(to)))
     }
@@ -119,6 +119,8 @@ impl<I: Id> TinyRaft<I> {
 
     /// Resigns, sends the final messages, and ends the stream. A leader first waits up to
     /// [`drain_timeout`](crate::Config::drain_timeout) for its work to finish. A second call skips that wait.
+    ///
+    /// A follower that the quorum needs stays until the leader's work has finished, with the same limits.
     pub fn stop(&mut self) {
         self.put_or_ignore(Inbound::FromSelf(Command::Stop));
     }

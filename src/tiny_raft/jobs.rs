@@ -31,6 +31,7 @@ impl<I: Id> TinyRaft<I> {
         if let Some(why) = wants.end_lease {
             self.election.end_lease(now(), why);
         }
+        self.election.set_condition(false, wants.dead_jobs);
         if let Some(command) = self.fitness.update(wants.is_fit) {
             self.report_fitness(command);
         }

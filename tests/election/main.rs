@@ -17,6 +17,7 @@ mod node;
 mod one;
 mod receive;
 mod register;
+mod release;
 mod sim;
 mod slow_hosts;
 mod stalls;

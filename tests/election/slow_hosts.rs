@@ -1,4 +1,5 @@
-//! Random runs have hosts that degrade. These runs extend the lease, and the work leaves such a host in a handover.
+//! Random runs have hosts that degrade. The work leaves such a host: with a register in a handover under an extended
+//! lease, and with a peer list when a stall outlasts the lease.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,6 +27,8 @@ struct Handovers {
     /// The length of that holder's first lease. Some replicas with a register are configured with a longer one.
     configured: Option<Duration>,
     is_seen: Rc<Cell<bool>>,
+    /// Any other holder counts, too.
+    counts_failovers: bool,
 }
 
 impl<P: Protocol<Id = u64>> Invariant<P> for Handovers {
@@ -40,7 +43,8 @@ impl<P: Protocol<Id = u64>> Invariant<P> for Handovers {
         };
         if self.holder.is_none_or(|(last, _)| last != id) {
             let end = self.holder.and_then(|(_, end)| end);
-            self.is_seen.update(|it| it || Some(world.now()) < end);
+            let is_failover = self.counts_failovers && self.holder.is_some();
+            (self.is_seen).update(|it| it || is_failover || Some(world.now()) < end);
             self.configured = state.lease_duration();
         }
         let end = state
@@ -53,6 +57,7 @@ impl<P: Protocol<Id = u64>> Invariant<P> for Handovers {
 
 /// Each run has one pause or crash beside its degrading host, if any. Without commands, only the stalls can cause a handover.
 fn check<P: Protocol<Id = u64>>(what: &str, few: u64, cluster: impl Fn(u64) -> Builder<P> + Sync) {
+    let counts_failovers = what != "register";
     let run = |seed| {
         let is_seen = Rc::new(Cell::new(false));
         let shared = Rc::clone(&is_seen);
@@ -60,6 +65,7 @@ fn check<P: Protocol<Id = u64>>(what: &str, few: u64, cluster: impl Fn(u64) -> B
             holder: None,
             configured: None,
             is_seen: Rc::clone(&shared),
+            counts_failovers,
         });
         let cluster = cluster.faults(Faults::none().pauses().crashes().steps(1, 1));
         let summary = cluster.last_inputs(|_, _| None).run(seed).unwrap();
@@ -74,7 +80,7 @@ fn check<P: Protocol<Id = u64>>(what: &str, few: u64, cluster: impl Fn(u64) -> B
     // In the other runs, a stall outlasts the lease, or the host recovers early.
     assert!(
         seeds < few || handovers * 3 > degraded,
-        "too few runs reach a handover under an extended lease"
+        "too few runs move the work"
     );
 }
 

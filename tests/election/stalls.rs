@@ -1,11 +1,13 @@
 //! One stall slows down failover for seconds, and repeated stalls do not keep restarting the job. Time is virtual.
 
 mod handover;
+mod saves;
+mod strikes;
 
 use std::time::Duration;
 
-use streamraft::Config;
 use streamraft::sim::{Builder, Cluster, Conditions, Protocol};
+use streamraft::{Config, Election};
 use support::traces::listen;
 use tracing::Level;
 
@@ -52,6 +54,14 @@ trait Service {
         }
         ids.into_iter().for_each(|id| self.pause(id, time));
         self.run(time);
+    }
+
+    /// Stalls all hosts until the lease has grown.
+    fn overload(&mut self) {
+        for _ in 0..3 {
+            self.stall(Victim::Host, 1_000);
+            self.run(3_000);
+        }
     }
 
     /// Crashes the leader, and returns the time until the next lease.
@@ -147,6 +157,13 @@ fn peer_list<P: Protocol<Id = u64> + 'static>(nodes: Builder<P>, count: u64) -> 
     Box::new(service)
 }
 
+fn peers(count: u64) -> PeerList<Election<u64>> {
+    let nodes = Cluster::elections(1..=count).config(durations);
+    let mut service = PeerList(nodes.build(0).unwrap(), (1..=count).collect());
+    service.run(5_000);
+    service
+}
+
 type Start = fn(u64) -> Box<dyn Service>;
 
 const REGISTER: Start = |count| Box::new(World::new(count as u8, 0));
@@ -193,15 +210,15 @@ fn a_new_leader_does_not_prolong_the_lease_that_it_inherits_from_a_single_stall(
     }
 }
 
-/// When only the leader stalls, each stall hits another replica, which must know of the stalls before. With a peer list, the job can
-/// move to each of the three nodes before it stays. The handover for stalls adds a restart, and the successor's first stall may add one.
+/// When only the leader stalls, each stall hits another replica, which must know of the stalls before. With a peer list, the job
+/// stays once a node with two strikes is elected. With a register, the handover adds a restart, and the successor's first stall may add one.
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn repeated_stalls_soon_stop_restarting_the_job() {
     let kinds = [
         ("register", REGISTER, 4),
-        ("peer list", PEERS, 4),
-        ("groups", GROUPS, 3),
+        ("peer list", PEERS, 6),
+        ("groups", GROUPS, 4),
     ];
     for (name, start, most) in kinds {
         for victim in [Victim::Leader, Victim::Host] {
@@ -244,7 +261,7 @@ fn a_leader_that_crashes_and_restarts_does_not_count_as_a_stall() {
 
 #[test]
 fn a_short_second_stall_restores_the_lease_that_a_long_first_one_called_for() {
-    for (name, start) in [("register", REGISTER), ("peer list", PEERS)] {
+    for (name, start) in [("register", REGISTER), ("groups", GROUPS)] {
         let mut service = start(3);
         for time in [2_000, 360] {
             service.stall(Victim::Host, time);
@@ -266,19 +283,18 @@ fn only_a_successor_that_has_waited_for_an_extended_lease_says_so() {
         cluster.crash(id).unwrap();
     };
     let handover: End = |cluster, id| _ = cluster.ask(id, streamraft::Command::Resign).unwrap();
-    for (stall, end, lines) in [
-        (380, power_loss, 1),
-        (380, crash, 1),
-        (380, proven_exit, 0),
-        (380, handover, 0),
-        (0, power_loss, 0),
+    for (is_extended, end, lines) in [
+        (true, power_loss, 1),
+        (true, crash, 1),
+        (true, proven_exit, 0),
+        (true, handover, 0),
+        (false, power_loss, 0),
     ] {
+        let mut service = peers(3);
+        if is_extended {
+            service.overload();
+        }
         let (log, _guard) = listen(Level::WARN);
-        let nodes = Cluster::elections(1..=3_u64).config(durations);
-        let mut service = PeerList(nodes.build(0).unwrap(), vec![1, 2, 3]);
-        service.run(2_000);
-        service.stall(Victim::Leader, stall);
-        service.run(1_000);
         let (leader, _) = service.await_lease();
         let lease = service
             .0

@@ -1,8 +1,8 @@
-//! A leader hands over because it keeps stalling, while its lease is extended.
+//! A leader steps down after its own stall, or hands over while its strikes extend its lease.
 
 use std::time::Duration;
 
-use streamraft::{Inbound, MsgRouter};
+use streamraft::{Command, Inbound, MsgRouter};
 
 use crate::bounds::{Bounds, MOST_NODES};
 use crate::clocks::Drift;
@@ -34,35 +34,52 @@ fn pass(bodies: &mut [Body], time: Duration) {
     }
 }
 
-/// Runs the cluster until the stalls of node 1 have just added up. That takes more ticks than a search can explore.
+/// Runs the cluster until node 1 is elected with two strikes. That takes more ticks than a search can explore.
 pub(crate) fn stall_leader(mut bodies: Vec<Body>) -> Vec<Body> {
-    // The first stall lengthens the lease, but also ends it, so node 1 is elected again.
-    pass(&mut bodies, TICK);
-    pass(&mut bodies, Duration::ZERO);
-    // The followers become prompt enough to stay so if they miss all heartbeats of the search. A short stall keeps the lease long.
-    for beat in 0..48 {
-        pass(&mut bodies, if beat == 24 { TICK * 2 } else { TICK / 2 });
-    }
-    for _ in 0..5 {
+    for _ in 0..2 {
         pass(&mut bodies, TICK * 3);
+        // Only node 1 handles its timers, so it is elected again.
+        for _ in 0..24 {
+            pass(&mut bodies, TICK / 2);
+        }
     }
+    let state = bodies[0].election.state();
+    assert!(state.term() == 3 && state.lease_duration() > Some(TICK * 7));
     bodies
 }
 
-#[test]
-fn leases_never_overlap_when_a_stalling_leader_hands_over() {
-    check(Bounds {
+fn stalls() -> Bounds {
+    Bounds {
         timeouts: [8; MOST_NODES],
         leases: [2; MOST_NODES],
         longest_lease: 8,
         drift: Drift::Bounded(2),
         led: true,
-        has_stalled: true,
         late: true,
-        ticks: if is_large() { 4 } else { 2 },
         restarts: u8::from(is_large()),
-        max_term: 3,
-        sights: vec![Sight::LaterLeader, Sight::Transfer, Sight::NextLease],
         ..Bounds::three("stalls")
+    }
+}
+
+#[test]
+fn leases_never_overlap_when_a_stalled_leader_steps_down() {
+    check(Bounds {
+        ticks: if is_large() { 7 } else { 6 },
+        max_term: 2,
+        sights: vec![Sight::LaterLeader, Sight::NextLease],
+        ..stalls()
+    });
+}
+
+#[test]
+fn leases_never_overlap_when_a_stalling_leader_hands_over() {
+    check(Bounds {
+        name: "stalls-extended",
+        has_stalled: true,
+        ticks: if is_large() { 4 } else { 2 },
+        max_term: 4,
+        orders: vec![vec![Command::Transfer(2)]],
+        sights: vec![Sight::LaterLeader, Sight::Transfer, Sight::NextLease],
+        ..stalls()
     });
 }

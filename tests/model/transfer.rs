@@ -154,3 +154,21 @@ fn a_stopping_leader_safely_hands_over_at_the_end_of_its_lease() {
         ..unrenewed()
     });
 }
+
+/// The second follower that stops makes the leader drain, and take a new term or hand over.
+#[test]
+fn leases_never_overlap_when_any_two_nodes_stop() {
+    check(Bounds {
+        name: "transfer-release",
+        leases: [2; MOST_NODES],
+        drift: Drift::Bounded(3),
+        drains: true,
+        ticks: 2,
+        restarts: 0,
+        max_term: 2,
+        orders: vec![vec![Command::Stop]; 2],
+        orders_all: true,
+        sights: vec![Sight::Lease],
+        ..small()
+    });
+}

@@ -15,13 +15,12 @@ use streamraft::{Election, HardState};
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
 /// Fields that no rule reads after a node's start, within the bounds of a run.
-const NEVER: [(&str, &str); 22] = [
+const NEVER: [(&str, &str); 20] = [
     // Constant for a node's whole life, or read only at its start.
     ("Election", "settings"),
     ("Election", "stats"),
     // No run of these worlds forces the voters, or has dated terms.
     ("Election", "started"),
-    ("Election", "previous_term"),
     // Whether a line was logged.
     ("Election", "has_warned"),
     ("Election", "warnings"),
@@ -31,10 +30,9 @@ const NEVER: [(&str, &str); 22] = [
     ("Pace", "needed"),
     ("Pace", "suspended"),
     ("Election", "delays"),
-    ("Election", "silent_leader"),
     ("Election", "is_leader_disconnected"),
-    // Stalls add up only before a run begins, and no later leader has time to find a prompt successor.
-    ("Election", "health"),
+    // No run lasts until strikes are forgotten.
+    ("Strikes", "last"),
     // The random part is a nanosecond, which is less than the clocks can tell.
     ("Election", "campaign_delay"),
     ("Rng", "seed"),
@@ -53,7 +51,7 @@ const NEVER: [(&str, &str); 22] = [
 type IsIdle = fn(&Writer<'_>) -> bool;
 
 /// Fields that, in some states, no rule reads before they are set again.
-const IDLE: [(&str, &str, IsIdle); 11] = [
+const IDLE: [(&str, &str, IsIdle); 12] = [
     // Only candidates read votes. Every campaign resets them.
     ("Peer", "vote", |it| it.campaign.is_none()),
     ("Peer", "answered_pre_vote", |it| {
@@ -72,6 +70,7 @@ const IDLE: [(&str, &str, IsIdle); 11] = [
     ("Extra", "lag", |it| !it.leads),
     // Only a leader that succeeds itself keeps these fields. No run lasts until a probation ends.
     ("Extra", "priority", |it| !it.leads && !it.renews),
+    ("Extra", "condition", |it| !it.leads && !it.renews),
     ("Probation", "since", |it| !it.leads && !it.renews),
     ("Probation", "is_healthy", |it| !it.leads && !it.renews),
     ("Probation", "transfers_since_removal", |it| {
@@ -91,7 +90,8 @@ const SIMPLIFIED: [(&str, &str, Show); 6] = [
 
 /// The `Debug` text of a default `Extra`. A peer without an `Extra` is equivalent.
 const NO_EXTRA: &str = "Extra { withheld: None, deferred_to: None, position: LogPosition { term: 0, index: 0 }, \
-    priority: Some(0), lost_disk: None, history: History { preferred_since: None, resigned_at: None, probation: None }, \
+    priority: Some(0), condition: Condition { has_stalled: false, host_stalls: false, is_behind: false, dead_jobs: 0, is_stopping: false }, \
+    lost_disk: None, history: History { preferred_since: None, resigned_at: None, probation: None }, \
     granted: 0, bound_until: None, is_untold: false, lag: None }";
 
 /// One value in a `Debug` text.

@@ -820,7 +820,14 @@ fn a_heartbeat_announces_its_protocol_only_in_the_round_that_an_older_follower_e
 fn a_later_release_can_add_fields_to_the_profile_of_a_response() {
     let [_, (_, current, _)] = with_and_without_profiles();
     let bytes = postcard::to_vec(&current).unwrap();
-    let (before, fields) = bytes.split_at(bytes.len() - 3);
-    let longer = [before, &[fields[0] + 2], &fields[1..], &[7, 0x80, 1]].concat();
+    let (before, fields) = bytes.split_at(bytes.len() - 2);
+    let longer = [
+        before,
+        &[fields[0] + 8],
+        &fields[1..],
+        &[0; 6],
+        &[7, 0x80, 1],
+    ]
+    .concat();
     assert_eq!(postcard::from_bytes::<Message>(&longer).unwrap(), current);
 }

@@ -352,11 +352,11 @@ async fn the_followers_name_the_long_lease_of_a_leader_that_has_restarted() {
     };
     let nodes = [1, 2, 3].map(start);
     sleep(5 * SECOND).await;
-    let leader = nodes.iter().position(|it| it.0.is_leader()).unwrap();
-    for _ in 0..2 {
-        nodes[leader].1.unbounded_send(300 * MS).unwrap();
-        sleep(SECOND).await;
+    for _ in 0..3 {
+        (nodes.iter()).for_each(|it| it.1.unbounded_send(SECOND).unwrap());
+        sleep(4 * SECOND).await;
     }
+    let leader = nodes.iter().position(|it| it.0.is_leader()).unwrap();
     nodes[leader].2.abort();
     sleep(100 * MS).await;
     let _restarted = start(leader as u64 + 1);

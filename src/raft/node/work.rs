@@ -9,6 +9,7 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 
 use super::{Raft, relaying};
+use crate::agreement::Standing;
 use crate::diagnostics::store_watch::Awaited;
 use crate::raft::error::ClientError;
 use crate::raft::feed::FeedError;
@@ -220,6 +221,10 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.applied.poll_wakes(cx);
         self.pending.answer(&mut self.core, &self.applied);
         self.relay_reads(now, cx);
+        let is_unready = self.relaying.as_ref().is_some_and(|it| {
+            !it.relay.has_caught_up() || self.history().standing >= Standing::Unconfirmed
+        });
+        (self.core).set_condition(is_unready || self.watchdog.is_behind(), wants.dead_jobs);
         let ready_term = match self.is_refusing() || self.is_outvoted() || self.has_drained() {
             true => 0,
             false => self.pending.ready_term.unwrap_or(u64::MAX),

@@ -19,6 +19,32 @@ pub struct Profile {
     pub protocol: u8,
     /// The sender is a `Replication` without a `Raft`, so it takes only whole messages, and sends no receipts.
     pub is_bare: bool,
+    /// Only a response carries it.
+    pub condition: Condition,
+}
+
+/// How a node is, as far as that matters for the choice of a leader. The default has no flaw.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Condition {
+    pub has_stalled: bool,
+    /// It has also stalled without a job, so its host is to blame.
+    pub host_stalls: bool,
+    /// Its state machine is behind its log, or is not ready for another reason.
+    pub is_behind: bool,
+    pub dead_jobs: u8,
+    pub is_stopping: bool,
+}
+
+impl Condition {
+    pub(crate) const FLAWLESS: Self = Self {
+        has_stalled: false,
+        host_stalls: false,
+        is_behind: false,
+        dead_jobs: 0,
+        is_stopping: false,
+    };
 }
 
 impl Profile {
@@ -26,6 +52,7 @@ impl Profile {
     pub const CURRENT: Self = Self {
         protocol: 2,
         is_bare: false,
+        condition: Condition::FLAWLESS,
     };
 }
 
@@ -47,15 +74,36 @@ impl Profile {
             return (None, round);
         };
         let (protocol, is_bare) = (bits >> 1, bits & 1 == 1);
-        (Some(Self { protocol, is_bare }), round % (1 << ROUND_BITS))
+        (
+            Some(Self {
+                protocol,
+                is_bare,
+                ..Self::CURRENT
+            }),
+            round % (1 << ROUND_BITS),
+        )
     }
 }
 
-/// In a response, the fields are a list of numbers. A later release appends its own, which this one skips.
+/// In a response, the fields are a list of numbers, without the zeros at its end. A later release appends its own, which this one skips.
 #[cfg(feature = "serde")]
 impl Serialize for Profile {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq([self.protocol.into(), u64::from(self.is_bare)])
+        let it = self.condition;
+        let numbers = [
+            self.protocol,
+            self.is_bare.into(),
+            it.has_stalled.into(),
+            it.is_behind.into(),
+            it.dead_jobs,
+            it.is_stopping.into(),
+            it.host_stalls.into(),
+        ];
+        let len = numbers
+            .iter()
+            .rposition(|it| *it != 0)
+            .map_or(0, |at| at + 1);
+        to.collect_seq(numbers.into_iter().take(len).map(u64::from))
     }
 }
 
@@ -72,18 +120,36 @@ impl<'de> Deserialize<'de> for Profile {
             }
 
             fn visit_seq<A: de::SeqAccess<'de>>(self, mut list: A) -> Result<Profile, A::Error> {
-                let (mut numbers, mut count) = ([0_u64; 2], 0);
-                while let Some(number) = list.next_element()? {
+                let (mut numbers, mut count) = ([0; 7], 0);
+                while let Some(number) = list.next_element::<u64>()? {
+                    let number = u8::try_from(number).unwrap_or(u8::MAX);
                     numbers
                         .get_mut(count)
                         .into_iter()
                         .for_each(|it| *it = number);
                     count += 1;
                 }
-                let [protocol, is_bare] = numbers;
+                let [protocol, _, _, _, dead_jobs, ..] = numbers;
+                let [
+                    _,
+                    is_bare,
+                    has_stalled,
+                    is_behind,
+                    _,
+                    is_stopping,
+                    host_stalls,
+                ] = numbers.map(|it| it != 0);
+                let condition = Condition {
+                    has_stalled,
+                    host_stalls,
+                    is_behind,
+                    dead_jobs,
+                    is_stopping,
+                };
                 Ok(Profile {
-                    protocol: u8::try_from(protocol).unwrap_or(u8::MAX),
-                    is_bare: is_bare != 0,
+                    protocol,
+                    is_bare,
+                    condition,
                 })
             }
         }

@@ -10,7 +10,9 @@ use tracing::Level;
 
 use crate::cluster::ms;
 use crate::founding::world::{Act, Host, MS, SECOND, World};
-use crate::one::{HEARTBEAT, One, config, heartbeat_response, held, pre_vote, round, vote};
+use crate::one::{
+    HEARTBEAT, One, config, heartbeat_response, held, pre_vote, round, unfit_response, vote,
+};
 
 /// An action of the operator on one node.
 enum Step {
@@ -267,7 +269,7 @@ fn an_unlisted_voter_stays_tied_to_the_disk_it_voted_from_when_the_membership_ch
 #[test]
 fn a_membership_change_keeps_a_long_lease_if_the_learner_has_a_store() {
     let mut node = leader_with_disks([11, 12, 13]);
-    answer(&mut node, (2, 12), 6, heartbeat_response(0));
+    answer(&mut node, (2, 12), 6, unfit_response(0));
     // The leader stalls until just before its lease expires, so it asks for a longer one.
     node.wait(HEARTBEAT);
     node.now += ms(340);

@@ -6,7 +6,7 @@ use streamraft::MessageKind;
 
 use crate::one::{
     HEARTBEAT, LEASE_SPAN, One, WITHHELD, ask_pre_vote, config, granted, heartbeat_response, saved,
-    vote,
+    unfit_response, vote,
 };
 
 const fn ms(millis: u64) -> Duration {
@@ -15,7 +15,10 @@ const fn ms(millis: u64) -> Duration {
 
 /// A leader that has sent a heartbeat after 100 ms, and has then stood still until just before the end of its lease.
 fn paused() -> One {
-    let mut one = One::leader_with_lease(3);
+    let mut one = One::leader(3);
+    for voter in 2..=3 {
+        one.receive(voter, 1, unfit_response(0));
+    }
     one.wait(HEARTBEAT);
     one.now += ms(340);
     one.wait(Duration::ZERO);
@@ -115,9 +118,10 @@ fn durations_that_a_program_has_chosen_are_fixed() {
 #[test]
 fn a_leader_with_a_long_lease_does_not_hand_over_to_a_dead_voter() {
     let mut one = paused();
+    one.receive(2, 1, heartbeat_response(100_000));
     one.receive(3, 1, heartbeat_response(440_000));
     let mut unfit = one.clone();
-    one.wait_answered(ms(700), &[3]);
+    one.wait_answered(ms(1_150), &[3]);
     let out = one.command(streamraft::Command::Resign).unwrap();
     assert_eq!(out.receivers(crate::one::is_timeout_now), [3]);
 
@@ -174,8 +178,8 @@ fn an_old_pause_of_a_follower_does_not_slow_its_next_election() {
         one.receive(2, 1, asks_for(round, 500));
         one.wait(HEARTBEAT);
     }
-    // The request for votes gets no answer.
     one.campaign(&[3]);
+    one.receive(3, 2, vote(false));
     assert!(one.wait(ms(2_100)).round_asked().is_some());
 }
 

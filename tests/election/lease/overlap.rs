@@ -60,7 +60,7 @@ fn tikv_964_a_leader_that_was_frozen_holds_no_lease_when_it_wakes() {
         node.election.handle_timeout(node.now);
         assert_eq!(node.leads(), holds, "after {frozen:?}");
         let still_leader = node.state().node_type() == NodeType::Leader;
-        assert_eq!(still_leader, frozen < ELECTION_TIMEOUT);
+        assert_eq!(still_leader, holds);
         let answers = node.drain();
         assert_eq!(answers.messages().is_empty(), !still_leader);
     }

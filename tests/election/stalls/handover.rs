@@ -1,37 +1,24 @@
-//! A leader whose stalls add up hands over, but only if that can help.
+//! With a register, a leader whose stalls add up hands over, but only if that can help.
 
-use streamraft::Command;
 use streamraft::register_election::Input;
 use streamraft::sim::Cluster;
 use support::traces::listen;
 use tracing::Level;
 
-use super::{GROUPS, PEERS, PeerList, REGISTER, SHARES, Service, Start, Victim};
-use super::{durations, peer_list};
+use super::durations;
+use super::{GROUPS, PeerList, REGISTER, SHARES, Service, Start, Victim};
 use crate::cluster::ms;
 use crate::register::world::World;
 
-const HANDS_OVER: &str = "this node keeps stalling, so it hands over to";
+pub(super) const HANDS_OVER: &str = "this node keeps stalling, so it hands over to";
 
-/// Lengthens the lease, but does not end it.
-const FIRST_STALL: u64 = 345;
+/// Does not end the lease, but lengthens it if the leader bridges its stalls.
+pub(super) const FIRST_STALL: u64 = 345;
 
-const NOBODY: [u64; 0] = [];
-
-const WITNESS: Start = |_| peer_list(Cluster::witnessed(1..=2_u64, 9), 2);
-const LOG: Start = |count| peer_list(Cluster::logs(1..=count), count);
-
-type Peers = PeerList<streamraft::Election<u64>>;
-
-fn peers(count: u64) -> Peers {
-    let nodes = Cluster::elections(1..=count).config(durations);
-    let mut service = PeerList(nodes.build(0).unwrap(), (1..=count).collect());
-    service.run(5_000);
-    service
-}
+pub(super) const NOBODY: [u64; 0] = [];
 
 /// Stalls one host for `first`, and then `count` times for a second. Returns the holder of each new lease.
-fn degrade(service: &mut dyn Service, host: u64, first: u64, count: usize) -> Vec<u64> {
+pub(super) fn degrade(service: &mut dyn Service, host: u64, first: u64, count: usize) -> Vec<u64> {
     let mut leases = vec![service.await_lease()];
     for stall in [first].into_iter().chain(vec![1_000; count]) {
         service.pause(host, stall);
@@ -47,14 +34,7 @@ fn degrade(service: &mut dyn Service, host: u64, first: u64, count: usize) -> Ve
 
 #[test]
 fn the_job_leaves_a_stalling_host_in_one_handover() {
-    for (name, start, count) in [
-        ("peer list", PEERS, 3),
-        ("five peers", PEERS, 5),
-        ("witness", WITNESS, 2),
-        ("log", LOG, 3),
-        ("register", REGISTER, 3),
-        ("two replicas", REGISTER, 2),
-    ] {
+    for (name, start, count) in [("register", REGISTER, 3), ("two replicas", REGISTER, 2)] {
         let ((log, _guard), mut service) = (listen(Level::WARN), start(count));
         let (host, _) = service.await_lease();
         assert_eq!(
@@ -107,11 +87,12 @@ fn groups_shares_and_fixed_leases_never_hand_over_for_stalls() {
 }
 
 /// A first stall that outlasts the lease ends the leadership, but a preferred node takes it back, together with a long lease.
-fn check_preferred_host<S: Service>(start: fn() -> S, prefer: fn(&mut S, u64)) {
+#[test]
+fn a_preferred_replica_stays_away_until_it_has_not_stalled_for_three_minutes() {
     for first in [FIRST_STALL, 800, 2_000] {
-        let mut service = start();
+        let mut service = World::new(3, 0);
         let (host, _) = service.await_lease();
-        prefer(&mut service, host);
+        service.tell(host as u8, Input::SetPriority(9));
         if first > FIRST_STALL {
             service.stall(Victim::Leader, first);
             service.run(4_000);
@@ -132,55 +113,28 @@ fn check_preferred_host<S: Service>(start: fn() -> S, prefer: fn(&mut S, u64)) {
 }
 
 #[test]
-fn a_preferred_peer_stays_away_until_it_has_not_stalled_for_three_minutes() {
-    check_preferred_host(
-        || peers(3),
-        |it, id| _ = it.0.ask(&id, Command::SetPriority(9)).unwrap(),
-    );
-}
-
-#[test]
-fn a_preferred_replica_stays_away_until_it_has_not_stalled_for_three_minutes() {
-    check_preferred_host(
-        || World::new(3, 0),
-        |it, id| it.tell(id as u8, Input::SetPriority(9)),
-    );
-}
-
-#[test]
 fn an_overload_of_all_hosts_costs_one_handover_and_a_job_that_blocks_one_per_node() {
-    for (name, start) in [("peer list", PEERS), ("register", REGISTER)] {
-        for (victim, most) in [(Victim::Host, 1), (Victim::Leader, 3)] {
-            let ((log, _guard), mut service) = (listen(Level::WARN), start(3));
-            service.stall(victim, FIRST_STALL);
-            service.run(500);
-            let restarts = [(); 3].map(|()| service.restarts(victim, 1_000, 1_500));
-            let handovers = log.count(HANDS_OVER);
-            assert!(
-                (1..=most).contains(&handovers),
-                "{name}, {victim:?}: {handovers}"
-            );
-            assert_eq!(restarts[2], 0, "{name}, {victim:?}");
-        }
+    for (victim, most) in [(Victim::Host, 1), (Victim::Leader, 3)] {
+        let ((log, _guard), mut service) = (listen(Level::WARN), REGISTER(3));
+        service.stall(victim, FIRST_STALL);
+        service.run(500);
+        let restarts = [(); 3].map(|()| service.restarts(victim, 1_000, 1_500));
+        let handovers = log.count(HANDS_OVER);
+        assert!((1..=most).contains(&handovers), "{victim:?}: {handovers}");
+        assert_eq!(restarts[2], 0, "{victim:?}");
     }
 }
 
 /// The second leader inherits the lease of a single stall, which has ended by the time of its election.
 #[test]
 fn a_long_lease_that_has_ended_does_not_keep_the_job_on_the_next_leader() {
-    for (name, start) in [("peer list", PEERS), ("register", REGISTER)] {
-        let mut service = start(5);
-        service.stall(Victim::Host, 2_000);
-        service.run(1_000);
-        service.failover();
-        service.run(31_000);
-        let (host, _) = service.await_lease();
-        assert_eq!(
-            degrade(&mut *service, host, FIRST_STALL, 6).len(),
-            1,
-            "{name}"
-        );
-    }
+    let mut service = REGISTER(5);
+    service.stall(Victim::Host, 2_000);
+    service.run(1_000);
+    service.failover();
+    service.run(31_000);
+    let (host, _) = service.await_lease();
+    assert_eq!(degrade(&mut *service, host, FIRST_STALL, 6).len(), 1);
 }
 
 /// Distance lengthens the promise too, but is no sign of a shared overload.
@@ -196,92 +150,11 @@ fn the_job_leaves_a_stalling_host_among_distant_replicas() {
 }
 
 #[test]
-fn a_stalling_leader_stays_without_a_successor_that_is_clearly_better() {
-    type Harm = fn(&mut Peers, &[u64]);
-    let cases: [(&str, u64, Harm); 4] = [
-        ("two voters", 2, |_, _| {}),
-        ("a bare majority", 3, |it, others| it.crash(others[0])),
-        ("unfit followers", 3, |it, others| {
-            for id in others {
-                it.0.ask(id, Command::SetFit(false)).unwrap();
-            }
-        }),
-        ("slow answers", 3, |it, _| {
-            let conditions = streamraft::sim::Conditions::good().delay(ms(60), ms(60));
-            it.0.set_conditions(conditions);
-        }),
-    ];
-    for (name, count, harm) in cases {
-        let mut service = peers(count);
-        let (host, _) = service.await_lease();
-        harm(
-            &mut service,
-            &Vec::from_iter((1..=count).filter(|id| *id != host)),
-        );
-        service.run(2_000);
-        service.stall(Victim::Leader, FIRST_STALL);
-        service.run(2_000);
-        assert_eq!(degrade(&mut service, host, 1_000, 6), NOBODY, "{name}");
-    }
+fn a_stalling_leader_stays_without_a_fit_successor() {
     let mut world = World::new(2, 0);
     world.tell(world.another(), Input::SetFit(false));
     let (host, _) = world.await_lease();
     assert_eq!(degrade(&mut world, host, FIRST_STALL, 6), NOBODY);
-}
-
-#[test]
-fn a_stalling_leader_tries_another_successor_if_the_first_cannot_save_its_vote() {
-    let mut service = peers(5);
-    let (host, _) = service.await_lease();
-    let (hung, healthy) = (host % 5 + 1, (host + 1) % 5 + 1);
-    for (id, priority) in [(host, 9), (hung, 5), (healthy, 3)] {
-        service.0.ask(&id, Command::SetPriority(priority)).unwrap();
-    }
-    degrade(&mut service, host, FIRST_STALL, 2);
-    service.0.stall(&hung, ms(60_000));
-    degrade(&mut service, host, 1_000, 8);
-    assert_eq!(service.await_lease().0, healthy);
-}
-
-/// The figure of `src/config.md`. Either the successor crashes, or all peers are out of reach for the time in which it could take over.
-#[test]
-fn a_handover_to_peers_that_fail_pauses_the_job_for_about_five_seconds() {
-    for (count, all_fail) in [(3, false), (5, false), (3, true), (5, true)] {
-        let mut service = peers(count);
-        let (host, _) = service.await_lease();
-        degrade(&mut service, host, FIRST_STALL, 3);
-        service.pause(host, 1_000);
-        while service.holder().is_some() {
-            service.run(1);
-        }
-        let (began, state) = (service.now(), service.0.world().state(&host).unwrap());
-        let successor = *state.transferring_to().unwrap();
-        if all_fail {
-            for id in (1..=count).filter(|it| *it != host) {
-                service.0.isolate(&id);
-            }
-            service.run(5_000);
-            service.0.heal();
-        } else {
-            service.crash(successor);
-        }
-        service.await_lease();
-        let pause = service.now() - began;
-        assert!(
-            (ms(5_000)..ms(6_000)).contains(&pause),
-            "{count}: {pause:?}"
-        );
-    }
-}
-
-#[test]
-fn a_voter_that_has_just_crashed_is_no_spare_vote() {
-    let mut service = peers(3);
-    let (host, _) = service.await_lease();
-    degrade(&mut service, host, FIRST_STALL, 3);
-    service.crash(host % 3 + 1);
-    service.run(2_000);
-    assert_eq!(degrade(&mut service, host, 1_000, 1), NOBODY);
 }
 
 /// Without the machines, the youngest replica would succeed. The long drain outlasts the stalls.

@@ -94,6 +94,26 @@ async fn no_handover_picks_a_preferred_node_that_is_far_behind() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn no_handover_picks_a_node_that_has_stored_its_log_but_not_applied_it() {
+    for (slow, healthy) in [(2, 3), (3, 2)] {
+        let mut group = three().await;
+        let mut applied = group.nodes.get_mut(&slow).unwrap().applied(0);
+        group.write_steadily(60).await;
+        let refusal = group.nodes.get_mut(&1).unwrap().transfer(slow).unwrap_err();
+        assert!(refusal.to_string().contains("is behind"), "{refusal}");
+        group.order(1, Command::Resign);
+        group.run(ms(100)).await;
+        assert_eq!(group.leader(), Some(healthy));
+
+        tokio::spawn(async move { while applied.next().await.is_some() {} });
+        group.run(ms(600)).await;
+        group.order(healthy, Command::Transfer(slow));
+        group.run(ms(100)).await;
+        assert_eq!(group.leader(), Some(slow));
+    }
+}
+
 /// Under load, no follower has the newest entry at the moment of a heartbeat.
 #[tokio::test(start_paused = true)]
 async fn a_preferred_node_that_keeps_up_takes_over_under_load() {

@@ -124,7 +124,7 @@ async fn a_handover_waits_for_the_item_in_progress() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "second level: `tests/long` runs it"]
-async fn a_node_is_unfit_from_the_loss_of_its_last_job_until_another_starts() {
+async fn a_node_that_has_lost_a_job_follows_until_another_starts() {
     let orders = |term: Term<u64>| term.gate(stream::repeat(())).then(|_| sleep(SECOND));
     for (panics, has_other_job) in [(true, false), (false, false), (true, true), (false, true)] {
         let network = MemoryNetwork::new();
@@ -140,10 +140,50 @@ async fn a_node_is_unfit_from_the_loss_of_its_last_job_until_another_starts() {
         };
         sleep(150 * SECOND).await;
         token(&nodes).await;
-        assert_eq!(view.is_leader(), has_other_job, "panics: {panics}");
+        assert!(!view.is_leader(), "{panics}, {has_other_job}");
+        // A job that has come and gone replaces nothing.
+        let mut terms = view.named("once").terms();
+        assert!(timeout(SECOND, terms.next()).await.is_err());
+        terms.finish();
+        drop(terms);
+        assert!(timeout(150 * SECOND, view.elected()).await.is_err());
         work("new");
         assert!(timeout(150 * SECOND, view.elected()).await.is_ok());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_have_all_lost_a_job_do_not_trade_the_leadership() {
+    let network = MemoryNetwork::new();
+    let nodes = [1, 2, 3].map(|id| plain(&network, id));
+    for node in &nodes {
+        tokio::spawn(node.view.each(async |_term| panic!("a bug")));
+        tokio::spawn(node.view.each(async |mut term| term.ending().await));
+    }
+    sleep(240 * SECOND).await;
+    let settled = token(&nodes).await;
+    sleep(120 * SECOND).await;
+    assert_eq!(token(&nodes).await, settled);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_item_in_progress_finishes_when_the_followers_stop_first() {
+    let network = MemoryNetwork::new();
+    let nodes = [1, 2, 3].map(|id| plain(&network, id));
+    token(&nodes).await;
+    let (view, finished) = (nodes[0].view.clone(), Arc::new(AtomicU64::new(0)));
+    let count = Arc::clone(&finished);
+    tokio::spawn(nodes[0].view.each(async move |_term| {
+        sleep(5 * SECOND).await;
+        count.fetch_add(view.is_leader().into(), Relaxed);
+    }));
+    for node in nodes.iter().rev() {
+        sleep(SECOND).await;
+        node.handle.send(Command::Stop).await.unwrap();
+    }
+    sleep(3 * SECOND).await;
+    assert_eq!(finished.load(Relaxed), 1);
+    assert!(nodes.iter().all(|it| it.task.is_finished()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! A `Replica` or a `Replicated` node that keeps stalling hands over, over real sockets.
+//! A `Replica` or a `Replicated` node copes with stalls of all nodes, over real sockets.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn spawn_replica(replica: Replica) -> Leadership {
     spawn(replica, view)
 }
 
-async fn check(ids: &[&str], start: impl Fn(ReplicaConfig, &str) -> Leadership) {
+async fn check(ids: &[&str], hands_over: bool, start: impl Fn(ReplicaConfig, &str) -> Leadership) {
     if !in_own_process(256) {
         return;
     }
@@ -45,6 +45,17 @@ async fn check(ids: &[&str], start: impl Fn(ReplicaConfig, &str) -> Leadership) 
     let leader = || views.iter().position(Leadership::is_leader);
     until_async(PATIENCE, async || leader().is_some()).await;
     sleep(PROMISE).await;
+    if !hands_over {
+        let token = || views.iter().find_map(Leadership::token);
+        let mut tokens = Vec::new();
+        for _ in 0..6 {
+            advance(ms(4_500)).await;
+            until_async(PATIENCE, async || token().is_some()).await;
+            sleep(ms(1_000)).await;
+            tokens.push(token());
+        }
+        return assert_eq!(tokens[4], tokens[5], "{:#?}", log.lines());
+    }
     let first = leader();
     for stall in [1_400, 4_500, 4_500, 4_500] {
         assert_eq!(leader(), first, "{:#?}", log.lines());
@@ -58,8 +69,8 @@ async fn check(ids: &[&str], start: impl Fn(ReplicaConfig, &str) -> Leadership) 
 
 #[tokio::test]
 #[ignore = "second level: `tests/long` runs it"]
-async fn a_stalling_replica_with_a_peer_list_hands_over() {
-    check(&["a", "b", "c"], |it, _| {
+async fn a_stalling_replica_with_a_peer_list_extends_its_lease() {
+    check(&["a", "b", "c"], false, |it, _| {
         spawn_replica(Replica::new(it).unwrap())
     })
     .await;
@@ -67,10 +78,10 @@ async fn a_stalling_replica_with_a_peer_list_hands_over() {
 
 #[tokio::test]
 #[ignore = "second level: `tests/long` runs it"]
-async fn a_stalling_replica_with_a_witness_hands_over() {
+async fn a_stalling_replica_with_a_witness_extends_its_lease() {
     let row = Row::new(Vec::new());
     let open = |config| Replica::with_witness(config, row.clone(), |it| it).unwrap();
-    check(&["a", "b"], |it, _| spawn_replica(open(it))).await;
+    check(&["a", "b"], false, |it, _| spawn_replica(open(it))).await;
 }
 
 #[tokio::test]
@@ -79,13 +90,13 @@ async fn a_stalling_replica_with_a_register_hands_over() {
     let (row, config) = (Row::new(Vec::new()), ReplicaConfig::named("orders"));
     let config = config.address("127.0.0.1").promise(PROMISE);
     let open = |id: &str| Replica::with_register(&config.clone().id(id), row.clone()).unwrap();
-    check(&["a", "b", "c"], |_, id| spawn_replica(open(id))).await;
+    check(&["a", "b", "c"], true, |_, id| spawn_replica(open(id))).await;
 }
 
 #[tokio::test]
 #[ignore = "second level: `tests/long` runs it"]
-async fn a_stalling_replicated_node_hands_over() {
-    check(&["a", "b", "c"], |config, _| {
+async fn a_stalling_replicated_node_extends_its_lease() {
+    check(&["a", "b", "c"], false, |config, _| {
         let node = Replicated::<Counter>::new(config).unwrap();
         let view = node.leadership();
         spawn(node, view)

@@ -43,8 +43,8 @@ impl Admin {
     /// nothing changes. If the future is dropped, the transfer may still happen.
     ///
     /// # Errors
-    /// Fails if there is no leader, if `to` is not a voter or may not lead, or if the successor is unreachable or far behind. The leader
-    /// then keeps its leadership.
+    /// Fails if there is no leader, if `to` is not a voter or may not lead, or if the successor is unreachable, stopping, or far
+    /// behind in storing or applying its log. The leader then keeps its leadership.
     pub async fn transfer(&self, to: Option<&str>) -> Result<NodeId, TransferError> {
         let to = to.map(|it| NodeId::new(tidy(it))).transpose();
         let to = to.map_err(|error| TransferError::Refused(error.to_string()))?;

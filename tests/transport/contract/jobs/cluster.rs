@@ -30,7 +30,10 @@ pub(super) struct Setup<I> {
     is_single: bool,
     pub(super) drain_timeout: Duration,
     pub(super) moves_jobs: bool,
+    /// A leader hands over although all nodes stall, because it does not hear of their stalls.
     pub(super) leaves_stalling_host: bool,
+    /// A leader that has lost one of several jobs hands over.
+    pub(super) counts_dead_jobs: bool,
     /// A share moves only after the pause that follows its third failure.
     pub(super) move_delay: Duration,
 }
@@ -46,7 +49,8 @@ impl<I: Id> Setup<I> {
             is_single: false,
             drain_timeout: K::DRAIN_TIMEOUT,
             moves_jobs: K::MOVES_JOBS,
-            leaves_stalling_host: K::MOVES_JOBS,
+            leaves_stalling_host: false,
+            counts_dead_jobs: K::MOVES_JOBS,
             move_delay: Duration::ZERO,
         }
     }
@@ -54,6 +58,14 @@ impl<I: Id> Setup<I> {
     pub(super) fn single(&self) -> Self {
         Self {
             is_single: true,
+            ..*self
+        }
+    }
+
+    /// A cluster whose leader stays although one of its jobs dies.
+    pub(super) fn pinned(&self) -> Self {
+        Self {
+            is_single: self.counts_dead_jobs,
             ..*self
         }
     }
@@ -125,6 +137,14 @@ impl Setup<u64> {
 }
 
 impl Setup<NodeId> {
+    pub(super) fn with_register(driver: Driver) -> Self {
+        Self {
+            leaves_stalling_host: true,
+            counts_dead_jobs: false,
+            ..Self::of::<WithRegister>(driver)
+        }
+    }
+
     /// Nodes with a register, whose jobs run on their only share. Its owner counts as the leader.
     pub(super) fn with_share(driver: Driver) -> Self {
         fn connect<const N: usize>(setup: &Setup<NodeId>) -> Vec<Member<NodeId>> {
@@ -142,7 +162,7 @@ impl Setup<NodeId> {
                 false => connect::<3>(setup),
             },
             move_delay: 4 * SECOND,
-            leaves_stalling_host: false,
+            counts_dead_jobs: false,
             ..Self::of::<WithRegister>(driver)
         }
     }

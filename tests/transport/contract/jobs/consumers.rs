@@ -54,10 +54,19 @@ pub(super) async fn a_source_that_fails_on_one_node_loses_no_item<I: Id>(setup: 
     cluster.assert_warnings(&["no route"; 3]);
 }
 
-pub(super) async fn a_consumer_that_ends_is_reported_once_and_moves_nothing<I: Id>(
+pub(super) async fn a_consumer_that_ends_beside_another_job_hands_over_with_a_peer_list<I: Id>(
     setup: Setup<I>,
 ) {
-    for setup in [setup.single(), setup] {
+    let cluster = setup.start().await;
+    let view = cluster.first_view();
+    tokio::spawn(view.named("other").each(async |mut it| it.ending().await));
+    assert!(consume(view, 3, false).await.is_err());
+    sleep(5 * SECOND).await;
+    assert_eq!(cluster.has_moved(), setup.counts_dead_jobs);
+}
+
+pub(super) async fn a_consumer_that_ends_is_reported_once<I: Id>(setup: Setup<I>) {
+    for setup in [setup.single(), setup.pinned()] {
         let cluster = setup.start().await;
         let _other_job = cluster.idle_job();
         let view = cluster.first_view().named("orders");
@@ -234,7 +243,7 @@ pub(super) async fn another_job_does_not_hide_a_consumer_that_ends_in_its_first_
     setup: Setup<I>,
 ) {
     for bad_order in [0, 20] {
-        let cluster = setup.start().await;
+        let cluster = setup.pinned().start().await;
         let view = cluster.first_view();
         start_job_with_one_error(&view, 5 * SECOND);
         assert!(consume(view, bad_order, false).await.is_err());
@@ -250,7 +259,7 @@ pub(super) async fn another_job_does_not_hide_a_consumer_that_ends_in_its_first_
 pub(super) async fn a_later_job_does_not_hide_a_consumer_that_fails_at_once<I: Id>(
     setup: Setup<I>,
 ) {
-    let cluster = setup.start().await;
+    let cluster = setup.pinned().start().await;
     let _other_job = cluster.idle_job();
     let view = cluster.first_view();
     assert!(consume(view.clone(), 0, false).await.is_err());
@@ -289,7 +298,7 @@ pub(super) async fn a_wait_that_times_out_before_a_job_is_not_reported<I: Id>(se
 }
 
 pub(super) async fn an_input_that_ends_is_reported_once<I: Id>(setup: Setup<I>) {
-    let cluster = setup.start().await;
+    let cluster = setup.pinned().start().await;
     let _other_job = cluster.idle_job();
     let terms = cluster.first_view().terms();
     let consumer = terms.flat_map(|term| term.gate(orders().take(3))).count();

@@ -6,7 +6,7 @@ mod failures;
 mod handovers;
 
 use super::drivers::Driver;
-use super::kinds::{Grouped, Plain, WithLog, WithRegister, WithStore};
+use super::kinds::{Grouped, Plain, WithLog, WithStore};
 use super::run;
 use cluster::Setup;
 
@@ -63,7 +63,8 @@ table! {
         failures::max_backoff_shortens_the_pauses_and_still_moves_the_job: ONE,
         failures::a_job_that_fails_everywhere_keeps_its_retries: ONE,
         consumers::a_source_that_fails_on_one_node_loses_no_item: ANY,
-        consumers::a_consumer_that_ends_is_reported_once_and_moves_nothing: ANY,
+        consumers::a_consumer_that_ends_is_reported_once: ANY,
+        consumers::a_consumer_that_ends_beside_another_job_hands_over_with_a_peer_list: ONE,
         consumers::a_term_that_outlives_its_stream_is_reported_when_it_is_dropped: ONE,
         consumers::a_consumer_that_ended_on_a_follower_is_reported_in_each_leadership: ONE,
         consumers::a_wait_for_a_term_before_a_job_is_not_reported: ONE,
@@ -99,7 +100,7 @@ table! {
         durable = Setup::of::<WithStore>,
         witnessed = Setup::with_witness,
         #[ignore = "second level: `tests/long` runs it"]
-        register = Setup::of::<WithRegister>,
+        register = Setup::with_register,
         groups = Setup::of::<Grouped>,
         log = Setup::of::<WithLog>,
     ]

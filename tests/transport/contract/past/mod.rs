@@ -230,7 +230,11 @@ fn a_preferred_node_returns_after_its_host_has_recovered() {
             ..Plan::random(seed)
         };
         let (verdict, history) = simulate(&plan, Level::INFO);
-        let has_left = history.iter().any(|line| line.contains("keeps stalling"));
+        let reason = match layout {
+            Layout::Register => "keeps stalling",
+            _ => "prefers to follow",
+        };
+        let has_left = history.iter().any(|line| line.contains(reason));
         assert!(verdict.is_ok() && has_left, "{verdict:?}: {history:#?}");
     }
 }

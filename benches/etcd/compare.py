@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Three processes of the example `node` beside three etcd servers, on this machine, in one interleaved run.
 
-    benches/etcd/compare.py [--trials 30] [--degrading 15] [--seed 1] [--node PATH] [--etcd PATH]
+    benches/etcd/compare.py [--trials 30] [--degrading 15] [--frozen 10] [--seed 1] [--node PATH] [--etcd PATH]
 
 Measured: the loss of a leader to the next one; CPU, memory and traffic at rest; the memory of a `node` with 2 and with 100
 peers. Both sides have pre-vote, heartbeats of 100 ms, an election timeout of 1,000 ms, and a folder in the same place for
@@ -15,7 +15,9 @@ right before the signal is sent.
 
 **A host degrades.** In new clusters of both kinds, the first leaders are stopped and continued together (SIGSTOP, SIGCONT) for 106 s. The stalls
 grow from 0.26 s to 5 s, and are 2 s apart. A cluster works while the winner of its newest term runs and says that it leads, which for
-`node` needs a lease. `--trials 0` measures only this.
+`node` needs a lease. `--trials 0 --frozen 0` measures only this.
+
+**A kill after two freezes.** In a new cluster of each kind, whoever leads is stopped for 1 s, twice and 3 s apart. Then the leader is killed.
 
 **Interleaved.** Each trial loses a leader in every way and in every cluster, in an order that changes, at a random phase of the
 heartbeat, after the cluster has been whole for a while. Noise of the machine hits all alike.
@@ -104,6 +106,22 @@ def failover(cluster, how, phase):
     cluster.spawn(leader)
     cluster.changed = now()
     return cluster.won[term][1] - lost
+
+
+def failover_after_freezes(cluster: Cluster, phase: float) -> float:
+    """Starts a cluster, since earlier freezes would count too. Gives the time from the kill until the next leader."""
+    cluster.start()
+    for _ in range(2):
+        cluster.wait("a whole cluster", cluster.whole)
+        Cluster.rest(SETTLE)
+        leader, _ = cluster.won[cluster.wait("a whole cluster", cluster.whole)]
+        leader.process.send_signal(signal.SIGSTOP)
+        Cluster.rest(1)
+        leader.process.send_signal(signal.SIGCONT)
+        Cluster.rest(SETTLE)
+    seconds = failover(cluster, signal.SIGKILL, phase)
+    cluster.end()
+    return seconds
 
 
 def degrade(clusters: list[Cluster]) -> list[tuple[float, int]]:
@@ -227,13 +245,16 @@ def run(options, folder):
     load = ", ".join(f"{it:.1f}" for it in os.getloadavg())
     print(f"{version}; {platform.system()} {platform.release()}, {os.cpu_count()} cores, load {load}; ", end="")
     print(f"heartbeat {HEARTBEAT * 1000:.0f} ms, election timeout {ELECTION * 1000:.0f} ms, pre-vote on")
+    rng, sides = random.Random(options.seed), [(Nodes, node), (Etcds, etcd)]
     if count := options.degrading:
-        sides = [(Nodes, node), (Etcds, etcd)]
         found = degrade([kind(program, folder / f"{kind.__name__}-{it}") for kind, program in sides for it in range(count)])
         print_degrading(found[:count], found[count:])
+    if count := options.frozen:
+        clusters = (kind(program, folder / f"frozen-{kind.__name__}-{it}") for it in range(count) for kind, program in sides)
+        found = [failover_after_freezes(cluster, rng.uniform(0, HEARTBEAT)) for cluster in clusters]
+        print_times([("killed after two freezes", found[::2], found[1::2])])
     if not options.trials:
         return
-    rng = random.Random(options.seed)
 
     nodes, etcds = Nodes(node, folder / "nodes"), Etcds(etcd, folder / "etcds")
     fast, direct = FastNodes(node, folder / "fast"), DirectNodes(node, folder / "direct")
@@ -278,6 +299,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--trials", type=int, default=30, help="how often a leader is lost in each way")
     parser.add_argument("--degrading", type=int, default=15, help="in how many clusters of each kind a host degrades")
+    parser.add_argument("--frozen", type=int, default=10, help="in how many clusters of each kind a leader is killed after two freezes")
     parser.add_argument("--rest", type=float, default=20, help="for how many seconds it is watched at rest")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--node", type=os.path.abspath, help="the example node, built already")

@@ -18,6 +18,7 @@ impl<I: Id> Election<I> {
         let may_wait = self.settings.drain_timeout > 0 && !self.condition.is_stopping;
         let waits = follows && is_heard && may_wait && self.leader_reads_profile && self.is_voter();
         if waits {
+            tracing::info!(node = ?self.settings.me, "this node stops as soon as its leader can do without it");
             self.condition.is_stopping = true;
             (self.timers).set(Timer::Handover, now + self.settings.drain_timeout);
             self.repeat_response();
@@ -38,16 +39,20 @@ impl<I: Id> Election<I> {
         !self.stopped && self.end_wait(self.timestamp(now))
     }
 
-    /// A follower has told this leader that it is stopping.
-    #[cold]
-    pub(super) fn on_stopping(&mut self, now: Timestamp, index: usize) {
-        // The witness is asked only when it is needed, so it always counts.
+    /// How many other voters this leader can count on. The witness is asked only when it is needed, so it always counts.
+    fn other_votes(&self) -> usize {
         let remains = |it: &&Peer<I>| {
             let runs =
                 it.progress.live && !self.is_overdue(it) && !it.extra().condition.is_stopping;
             it.voter && (runs || self.settings.is_witness(&it.id))
         };
-        let votes = self.peers.iter().filter(remains).count() + usize::from(self.is_voter());
+        self.peers.iter().filter(remains).count()
+    }
+
+    /// A follower has told this leader that it is stopping.
+    #[cold]
+    pub(super) fn on_stopping(&mut self, now: Timestamp, index: usize) {
+        let votes = self.other_votes() + usize::from(self.is_voter());
         let is_needed = votes < self.membership().quorum();
         if is_needed && !self.is_draining() && self.drain_first(now, Then::Transfer) {
             tracing::info!(

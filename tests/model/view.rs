@@ -15,7 +15,7 @@ use streamraft::{Election, HardState};
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
 /// Fields that no rule reads after a node's start, within the bounds of a run.
-const NEVER: [(&str, &str); 20] = [
+const NEVER: [(&str, &str); 21] = [
     // Constant for a node's whole life, or read only at its start.
     ("Election", "settings"),
     ("Election", "stats"),
@@ -33,6 +33,7 @@ const NEVER: [(&str, &str); 20] = [
     ("Election", "is_leader_disconnected"),
     // No run lasts until strikes are forgotten.
     ("Strikes", "last"),
+    ("Yields", "last"),
     // The random part is a nanosecond, which is less than the clocks can tell.
     ("Election", "campaign_delay"),
     ("Rng", "seed"),

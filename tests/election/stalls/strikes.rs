@@ -7,6 +7,7 @@ use tracing::Level;
 
 use super::handover::{FIRST_STALL, HANDS_OVER, NOBODY, degrade};
 use super::{PEERS, Service, Start, Victim, peer_list, peers};
+use crate::cluster::ms;
 
 const WITNESS: Start = |_| peer_list(Cluster::witnessed(1..=2_u64, 9), 2);
 const LOG: Start = |count| peer_list(Cluster::logs(1..=count), count);
@@ -82,6 +83,45 @@ fn a_leader_that_nobody_can_succeed_bridges_its_stalls() {
     }
     service.run(2_000);
     assert_eq!(degrade(&mut service, host, FIRST_STALL, 6), NOBODY);
+}
+
+/// The hung disk would keep any new term from being saved.
+#[test]
+fn the_leader_of_a_bare_majority_bridges_its_stalls() {
+    for count in [2, 3] {
+        let mut service = peers(count);
+        let (host, _) = service.await_lease();
+        if count == 3 {
+            service.0.crash(&((host + 1) % 3 + 1)).unwrap();
+        }
+        service.run(2_000);
+        assert_eq!(degrade(&mut service, host, FIRST_STALL, 1), NOBODY);
+        service.0.stall(&(host % count + 1), ms(60_000));
+        assert_eq!(degrade(&mut service, host, 1_000, 6), NOBODY, "{count}");
+    }
+}
+
+#[test]
+fn a_job_that_blocks_only_after_calm_minutes_finishes_in_the_end() {
+    let mut service = peers(3);
+    let finishes = |_: &u8| {
+        service.run(200_000);
+        let (host, _) = service.await_lease();
+        degrade(&mut service, host, FIRST_STALL, 6).is_empty()
+    };
+    assert!((0..4).find(finishes).is_some());
+}
+
+#[test]
+fn a_preferred_peer_with_regular_spells_soon_stays_away() {
+    let mut service = peers(3);
+    let (host, first) = service.await_lease();
+    service.0.ask(&host, Command::SetPriority(9)).unwrap();
+    for _ in 0..4 {
+        degrade(&mut service, host, 1_000, 2);
+        service.run(270_000);
+    }
+    assert_eq!(service.await_lease().1 - first, 3);
 }
 
 #[test]

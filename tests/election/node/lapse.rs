@@ -94,8 +94,7 @@ async fn a_lease_expires_on_time_when_no_node_responds() {
 #[tokio::test(start_paused = true)]
 async fn a_candidate_unpolled_past_its_timeout_campaigns_again() {
     let mut node = candidate().await;
-    // Until then, it waits for voters with slow disks.
-    advance(16 * ELECTION).await;
+    advance(10 * ELECTION).await;
     let items = drain(&mut node);
     let asks = items
         .iter()

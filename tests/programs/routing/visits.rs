@@ -31,6 +31,7 @@ const ALL_COUNTS: &str = "select customer, count from visits";
 
 const CUSTOMERS: usize = 12;
 
+#[expect(clippy::needless_pass_by_value, reason = "as in the guide")]
 fn cache(shares: Shares, db: Database) -> (StatefulShares<Visits>, impl Future<Output = ()>) {
     shares.with_cache(async move |share, token| Ok(Mutex::new(db.claim(share, token).await?)))
 }

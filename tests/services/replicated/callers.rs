@@ -35,6 +35,9 @@ pub(super) async fn request(world: &World, process: &Process, is_stable: bool) {
         (key, op, number)
     };
     let (mut handle, mut dropped_after) = (process.handle.clone(), ms(60_000));
+    if process.holds_terms.get() {
+        handle = handle.unfenced();
+    }
     if !is_stable {
         handle = handle.with_timeout(ms(world.pick(&[5, 100, 400, 1_000, 3_000])));
         if world.chance(80) {
@@ -69,7 +72,6 @@ pub(super) async fn request(world: &World, process: &Process, is_stable: bool) {
             world.count(match error {
                 RequestError::Stopped => Event::WriteRefused,
                 RequestError::Unavailable(_) => Event::WriteNeverSent,
-                RequestError::TermEnded if process.holds_terms.get() => Event::WriteNeverSent,
                 _ => panic!("{error}"),
             });
             world.order.borrow_mut().on_refused(value);

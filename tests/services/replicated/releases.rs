@@ -169,6 +169,10 @@ macro_rules! any {
 }
 
 impl Handle {
+    pub(super) fn unfenced(&self) -> Self {
+        any!(self, |it, wrap, _| wrap(it.unfenced()))
+    }
+
     pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
         any!(self, |it, wrap, _| wrap(it.with_timeout(timeout)))
     }

@@ -118,6 +118,7 @@ def failover_after_freezes(cluster: Cluster, phase: float) -> float:
         leader.process.send_signal(signal.SIGSTOP)
         Cluster.rest(1)
         leader.process.send_signal(signal.SIGCONT)
+        cluster.changed = now()
         Cluster.rest(SETTLE)
     seconds = failover(cluster, signal.SIGKILL, phase)
     cluster.end()

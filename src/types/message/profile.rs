@@ -241,7 +241,10 @@ struct Packed<I, K> {
 }
 
 #[cfg(feature = "serde")]
-impl<I: Serialize> Serialize for Message<I> {
+impl<I> Serialize for Message<I>
+where
+    I: Serialize,
+{
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let kind = self.packed_kind();
         let packed = Packed {
@@ -258,7 +261,10 @@ impl<I: Serialize> Serialize for Message<I> {
 }
 
 #[cfg(feature = "serde")]
-impl<'de, I: de::DeserializeOwned> Deserialize<'de> for Message<I> {
+impl<'de, I> Deserialize<'de> for Message<I>
+where
+    I: de::DeserializeOwned,
+{
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let mut packed = Packed::<I, MessageKind<I>>::deserialize(from)?;
         Ok(Self {

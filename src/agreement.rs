@@ -52,7 +52,7 @@ pub use vetting::{Decision, Refusal, Vetting};
 /// How many notes can wait for a node that is not polled, or cannot save its vote. Their senders repeat them.
 const MAX_NOTES: usize = 2_048;
 
-/// What the log knows about the cluster.
+/// The log's view of the cluster.
 #[derive(Debug)]
 pub struct Cluster<'a, I> {
     pub me: &'a I,
@@ -76,7 +76,7 @@ impl<'a, I: Id> Cluster<'a, I> {
     }
 }
 
-/// What the state machine of this node has reported.
+/// The reports of this node's state machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Machine<'a> {
     pub applied: u64,
@@ -96,7 +96,7 @@ impl Machine<'_> {
     }
 }
 
-/// What the core asks of the state machine.
+/// The core's requests to the state machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wants {
     pub digest: Option<Subject>,

@@ -26,7 +26,7 @@ pub(super) struct Clearance {
     warn_at: Option<Instant>,
 }
 
-/// What this node has seen of the voters since its start.
+/// This node's observations of the voters since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Voters {
     #[default]

@@ -8,7 +8,7 @@ use crate::types::id::Id;
 /// How long a node waits before it repeats a digest that has failed.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// What this run of the node has learned about its state.
+/// The findings about this node's state since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     /// The node has started without a log or a vote, and has not joined a cluster yet.

@@ -31,7 +31,7 @@ pub(super) enum Build {
     Changed,
 }
 
-/// What outlasts the process of a node, besides its log.
+/// The state that survives a node's restart, besides its log.
 #[derive(Clone, Debug)]
 pub(super) struct Host {
     pub(super) build: Build,

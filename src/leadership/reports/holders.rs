@@ -9,49 +9,34 @@ use crate::runtime::caller::Caller;
 
 /// For each task, how many `Term`s of each token it holds.
 #[derive(Debug, Default)]
-pub(crate) struct Holders(Mutex<HashMap<Caller, BTreeMap<Token, usize>>>);
+pub(crate) struct Holders(Mutex<HashMap<Caller, BTreeMap<Token, isize>>>);
 
 /// The task that holds one `Term`. `None`: only this crate has had it, or a job, which binds its own writes.
-pub(crate) type Holder = Mutex<Option<Caller>>;
+pub(crate) type Holder = Mutex<Task>;
+type Task = Option<Caller>;
 
 impl Holders {
     /// The oldest term that the calling task holds. An item of that term may still be in progress, and must not write in a later one.
     pub(crate) fn token(&self) -> Option<Token> {
-        lock(&self.0)
-            .get(&Caller::current())?
-            .keys()
-            .next()
-            .copied()
+        let tasks = lock(&self.0);
+        tasks.get(&Caller::current())?.keys().next().copied()
     }
 
-    /// Takes a `Term` from its holder, unless that is the calling task, and gives it to the calling task if that `may_hold` it.
-    pub(crate) fn claim(&self, holder: &Holder, token: Token, may_hold: bool) {
-        let (mut holder, task) = (lock(holder), Caller::current());
-        if *holder != Some(task) {
-            holder
-                .take()
-                .inspect(|previous| self.remove(previous, token));
-            if may_hold {
-                *lock(&self.0)
-                    .entry(*holder.insert(task))
-                    .or_default()
-                    .entry(token)
-                    .or_default() += 1;
+    /// Takes a `Term` from its holder, and gives it to the `next` one, which depends on that holder.
+    pub(crate) fn pass(&self, holder: &Holder, token: Token, next: impl FnOnce(Task) -> Task) {
+        let mut holder = lock(holder);
+        let previous = *holder;
+        *holder = next(previous);
+        for (task, step) in [(previous, -1), (*holder, 1)] {
+            if let Some(task) = task.filter(|_| previous != *holder) {
+                let mut tasks = lock(&self.0);
+                let counts = tasks.entry(task).or_default();
+                *counts.entry(token).or_default() += step;
+                counts.retain(|_, count| *count > 0);
+                if counts.is_empty() {
+                    tasks.remove(&task);
+                }
             }
-        }
-    }
-
-    pub(crate) fn release(&self, holder: &Holder, token: Token) {
-        lock(holder).inspect(|task| self.remove(task, token));
-    }
-
-    fn remove(&self, task: &Caller, token: Token) {
-        let mut tasks = lock(&self.0);
-        let counts = tasks.entry(*task).or_default();
-        counts.entry(token).and_modify(|count| *count -= 1);
-        counts.retain(|_, count| *count > 0);
-        if counts.is_empty() {
-            tasks.remove(task);
         }
     }
 }

@@ -54,13 +54,13 @@ pub(super) fn enter<R>(node: &Arc<Shared>, token: Token, work: impl FnOnce() -> 
     enter_as(node, token, false, work)
 }
 
-/// Runs one poll of a future that writes under a guard.
-#[cfg(all(feature = "tcp", feature = "file", feature = "register-election"))]
-pub(crate) fn enter_guarded<R>(node: &Arc<Shared>, token: Token, work: impl FnOnce() -> R) -> R {
-    enter_as(node, token, true, work)
-}
-
-fn enter_as<R>(node: &Arc<Shared>, token: Token, is_guarded: bool, work: impl FnOnce() -> R) -> R {
+/// Like [`enter`], and if it `is_guarded`, for the future of `write_through`.
+pub(crate) fn enter_as<R>(
+    node: &Arc<Shared>,
+    token: Token,
+    is_guarded: bool,
+    work: impl FnOnce() -> R,
+) -> R {
     /// Leaves the job even in a panic, which would otherwise bind all later writes of this thread.
     struct Entered;
 

@@ -213,16 +213,11 @@ impl<I: Id> Legacy<I> {
                 return envelope(header, FINDINGS, findings.iter().map(finding_part));
             }
         };
-        let header = LogHeader {
-            term: 0,
-            round,
-            ..header
-        };
-        let (previous, entries) = (
-            LogPosition::new(term, index),
-            Batch::of_proposals(1, topic, [part]),
-        );
-        RaftMessage::AppendEntries(AppendEntries::new(header, previous, commit, entries))
+        let entries = Batch::of_proposals(1, topic, [part]);
+        let mut note = append_of_term_0(header, entries);
+        (note.previous, note.header.round) = (LogPosition::new(term, index), round);
+        note.commit = commit;
+        RaftMessage::AppendEntries(note)
     }
 
     /// Translates a message that has passed the flow control.
@@ -260,16 +255,12 @@ fn envelope<I>(
 
 fn disguise(it: &Envelope) -> Option<AppendEntries> {
     let batch = Batch::parse(1, it.format, it.data.clone()).ok()?;
-    let header = LogHeader {
-        term: 0,
-        ..it.header
-    };
-    Some(AppendEntries::new(
-        header,
-        LogPosition::default(),
-        0,
-        Some(batch),
-    ))
+    Some(append_of_term_0(it.header, Some(batch)))
+}
+
+fn append_of_term_0(header: LogHeader, entries: Option<Batch>) -> AppendEntries {
+    let header = LogHeader { term: 0, ..header };
+    AppendEntries::new(header, LogPosition::default(), 0, entries)
 }
 
 fn verdict_number(verdict: Verdict) -> u64 {

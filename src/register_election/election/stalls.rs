@@ -1,9 +1,9 @@
-//! Tells [`HostHealth`](crate::election::host_health::HostHealth) of this replica's stalls, and asks it whether to hand over.
+//! Tells [`HostHealth`](crate::register_election::host_health::HostHealth) of this replica's stalls, and asks it whether to hand over.
 
 use super::Election;
-use crate::election::host_health::StalledAs;
 use crate::election::timestamp::{Nanos, Timestamp};
 use crate::register_election::handover::Reason;
+use crate::register_election::host_health::StalledAs;
 use crate::register_election::peers::Peer;
 use crate::types::id::Id;
 

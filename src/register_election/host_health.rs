@@ -1,4 +1,4 @@
-//! [`HostHealth`]: when a leader that keeps stalling hands over, for peer lists and for registers.
+//! [`HostHealth`]: when a leader that keeps stalling hands over.
 //!
 //! Each stall lengthens the lease, so without this rule the job would stay on a host that swaps or is throttled. A leader cannot tell such
 //! a host from a job that blocks its thread, or from an overload that all hosts share. So it tries one handover, and learns from what
@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::timestamp::{MILLISECOND, Nanos, Timestamp};
+use crate::election::timestamp::{MILLISECOND, Nanos, Timestamp};
 use crate::types::id::Id;
 
 /// A leader hands over once two or more stalls add up to this many leases.
@@ -38,7 +38,7 @@ const DAY: Nanos = 24 * 60 * 60 * 1_000 * MILLISECOND;
 
 /// A node's role during a stall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StalledAs {
+pub(super) enum StalledAs {
     Leader,
     /// The node follows a leader that needs no long lease, so neither the job nor a shared overload explains the stall.
     FollowerOfStableLeader,
@@ -46,7 +46,7 @@ pub(crate) enum StalledAs {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct HostHealth {
+pub(super) struct HostHealth {
     /// When the last stall ended. `None` once the node has recovered.
     stalled_at: Option<Timestamp>,
     /// The time that was lost and not forgiven at `stalled_at`, and whether it took more than one stall.
@@ -68,7 +68,7 @@ pub(crate) struct HostHealth {
 
 impl HostHealth {
     /// This node has stalled until now. Only a stall that the configured lease would not have survived counts.
-    pub(crate) fn on_stall(&mut self, now: Timestamp, stall: Nanos, role: StalledAs, lease: Nanos) {
+    pub(super) fn on_stall(&mut self, now: Timestamp, stall: Nanos, role: StalledAs, lease: Nanos) {
         let since = self.stalled_at.map_or(Nanos::MAX, |at| now.since(at));
         // Each input that has waited reports the same stall again.
         if stall < lease * 4 / 5 || since < stall {
@@ -87,7 +87,7 @@ impl HostHealth {
     }
 
     /// This node succeeds another leader.
-    pub(crate) fn on_elected(&mut self, now: Timestamp, inherits_long_lease: bool, priority: u64) {
+    pub(super) fn on_elected(&mut self, now: Timestamp, inherits_long_lease: bool, priority: u64) {
         // A preferred node that is replaced during a stall returns within seconds, and inherits the lease that its own stall has caused.
         let is_own_trouble = self.has_stalled_as_leader && priority > 0;
         self.inherited_at = (inherits_long_lease && !is_own_trouble).then_some(now);
@@ -96,19 +96,18 @@ impl HostHealth {
     }
 
     /// No delay lengthens this leader's lease at the moment.
-    pub(crate) fn on_short_lease(&mut self, now: Timestamp, lease: Nanos) {
+    pub(super) fn on_short_lease(&mut self, now: Timestamp, lease: Nanos) {
         (self.inherited_at).take_if(|at| now.since(*at) >= lease * INHERITED_LEASES);
     }
 
     /// This leader puts off the handover that it [wants](Self::wants_handover), and keeps wanting it until the host has recovered.
     /// Otherwise runs that follow each other, and that each outlast the last stall, would keep the work on this host for good.
-    #[cfg(any(test, feature = "register-election"))]
-    pub(crate) fn on_deferral(&mut self) {
+    pub(super) fn on_deferral(&mut self) {
         self.is_deferred = true;
     }
 
     /// This leader begins the handover that it [wants](Self::wants_handover).
-    pub(crate) fn on_handover<I: Id>(&mut self, now: Timestamp, node: &I, successor: &I) {
+    pub(super) fn on_handover<I: Id>(&mut self, now: Timestamp, node: &I, successor: &I) {
         (self.tried_at, self.attempts) = (Some(now), self.attempts.saturating_add(1));
         self.is_deferred = false;
         let lost = Duration::from_nanos(self.lost);
@@ -119,7 +118,7 @@ impl HostHealth {
     }
 
     /// Another node leads, which completes a handover that has begun.
-    pub(crate) fn on_following(&mut self) {
+    pub(super) fn on_following(&mut self) {
         (self.inherited_at, self.is_deferred) = (None, false);
         // Once the stalls are over, the change of the leader has another cause.
         if std::mem::take(&mut self.attempts) > 0 && self.stalled_at.is_some() {
@@ -130,7 +129,7 @@ impl HostHealth {
     }
 
     /// Forgets old stalls and tries. Call it in every role, or a leader would keep hiding its priority.
-    pub(crate) fn expire(&mut self, now: Timestamp, lease: Nanos) {
+    pub(super) fn expire(&mut self, now: Timestamp, lease: Nanos) {
         if self.tried_at.take_if(|at| now.since(*at) >= DAY).is_some() {
             (self.attempts, self.handovers, self.has_used_try) = (0, 0, false);
         }
@@ -144,7 +143,7 @@ impl HostHealth {
     }
 
     /// Whether this leader should hand over, if it has a successor.
-    pub(crate) fn wants_handover(&self, now: Timestamp, lease: Nanos) -> bool {
+    pub(super) fn wants_handover(&self, now: Timestamp, lease: Nanos) -> bool {
         // Each attempt restarts the job, even if nobody takes over.
         let doublings = self.attempts.checked_sub(2);
         let pause = doublings.map_or(0, |it| {
@@ -164,7 +163,7 @@ impl HostHealth {
     }
 
     /// The priority that this node claims. With the configured one, a preferred node would take the job back at once.
-    pub(crate) fn priority(&self, configured: u64) -> u64 {
+    pub(super) fn priority(&self, configured: u64) -> u64 {
         if self.is_recovering { 0 } else { configured }
     }
 }
@@ -378,7 +377,6 @@ mod tests {
         }
     }
 
-    /// A node with a peer list then frees the memory.
     #[test]
     fn nothing_remains_after_a_calm_day() {
         let (health, _) = after(&[&[Inherits(0)], LEAVES, &[Runs(24 * HOUR)]]);

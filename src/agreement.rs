@@ -80,6 +80,8 @@ impl<'a, I: Id> Cluster<'a, I> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Machine<'a> {
     pub applied: u64,
+    /// Its replay has reached the checkpoint, or has none.
+    pub is_checked: bool,
     /// The newest rules that it knows, those that it allows, and the active ones. By mistake, it can allow more than it knows.
     pub newest: u32,
     pub allowed: u32,
@@ -120,8 +122,9 @@ impl<I: Clone> Outbox<I> {
 pub struct Agreement<I> {
     pub history: History,
     member: Member,
-    /// The leader that waits for an answer, and its question.
+    /// The latest question and its sender, and the digest in this node's answer to it. `None`: it has not answered yet.
     asked: Option<(I, Question)>,
+    answered: Option<Option<Arc<Digest>>>,
     /// Only the leader has one.
     survey: Option<Survey<I>>,
     /// Only a typed state has one.
@@ -136,6 +139,7 @@ impl<I> Default for Agreement<I> {
             history: History::default(),
             member: Member::default(),
             asked: None,
+            answered: None,
             survey: None,
             vetting: None,
             clearance: Clearance::default(),
@@ -167,13 +171,25 @@ impl<I: Id> Agreement<I> {
             // A leader that has removed itself is no member, but still asks.
             (Note::Question(it), ..) if it.term == state.term() && state.leader() == Some(from) => {
                 self.member.on_question(&it);
-                self.asked = Some((from.clone(), it));
+                (self.asked, self.answered) = (Some((from.clone(), it)), None);
             }
             _ if !state.members().any(|id| id == from) => return false,
             (Note::Answer(it), Some(survey), _) if it.term == state.term() => {
                 survey.on_answer(from, it);
             }
-            (note, _, Some(vetting)) => return vetting.receive(now, from, note, outbox),
+            (note, survey, Some(vetting)) => {
+                // A member that has just started may need a comparison, and says so only in an answer.
+                if let (
+                    Note::Greeting {
+                        is_trusted: false, ..
+                    },
+                    Some(survey),
+                ) = (&note, survey)
+                {
+                    survey.comparison.ask_at = Some(now);
+                }
+                return vetting.receive(now, from, note, outbox);
+            }
             _ => return false,
         }
         true
@@ -193,29 +209,63 @@ impl<I: Id> Agreement<I> {
         machine: &Machine<'_>,
     ) -> Wants {
         self.member.note_joining(cluster, &mut self.history);
-        if let Some((leader, question)) = self.asked.take() {
-            let answer = Answer {
-                term: question.term,
-                round: question.round,
-                rules: machine.rules(),
-                is_unconfirmed: self.history.standing == Standing::Unconfirmed,
-                digest: machine.digest.map(|it| Digest::clone(it)),
-            };
-            self.outbox.send(&leader, Note::Answer(answer));
-        }
+        self.asked.take_if(|it| it.1.term != cluster.state.term());
+        self.answer(machine);
         let term = cluster.first.map(|_| cluster.state.term());
         self.survey.take_if(|it| Some(it.term) != term);
         if term.is_some() {
             let survey = self.survey.get_or_insert_with(|| Survey::new(now, cluster));
-            if let Some(own) = survey.update(now, cluster, machine, &mut self.outbox) {
+            if let Some(own) = survey.update(
+                now,
+                cluster,
+                (machine, self.history.standing),
+                &mut self.outbox,
+            ) {
                 self.member.on_question(&own);
             }
         }
-        if let Some(vetting) = &mut self.vetting {
-            vetting.releases.poll(now, cluster, &mut self.outbox);
+        let mut release = (0, false);
+        if let Some(Vetting { releases, .. }) = &mut self.vetting {
+            releases.is_trusted = machine.is_checked && self.history.standing == Standing::Trusted;
+            releases.poll(now, cluster, &mut self.outbox);
+            release = (releases.own.executable, releases.is_vouched_for);
         }
-        self.member.judge(cluster, machine, &mut self.history);
+        (self.member).judge(cluster, machine, release, &mut self.history);
         self.member.request_digest(now, machine)
+    }
+
+    /// Answers a new question, and the same one again if the digest has changed since.
+    #[inline]
+    fn answer(&mut self, machine: &Machine<'_>) {
+        let is_known =
+            |it: &Option<Arc<_>>| it.as_ref().map(Arc::as_ptr) == machine.digest.map(Arc::as_ptr);
+        if let Some((leader, question)) = &self.asked
+            && !self.answered.as_ref().is_some_and(is_known)
+        {
+            let answer = Answer {
+                term: question.term,
+                round: question.round,
+                rules: machine.rules(),
+                is_unconfirmed: self.history.standing.awaits_confirmation(),
+                is_outvoted: self.history.standing == Standing::Outvoted,
+                digest: machine.digest.map(|it| Digest::clone(it)),
+            };
+            self.outbox.send(leader, Note::Answer(answer));
+            self.answered = Some(machine.digest.cloned());
+        }
+    }
+
+    /// Whether this node may answer requests and run jobs.
+    #[inline]
+    pub fn may_serve(&self) -> bool {
+        let is_vouched_for = || self.vetting.iter().any(|it| it.releases.is_vouched_for);
+        self.history.standing.is_confirmed()
+            || self.history.standing.awaits_confirmation() && is_vouched_for()
+    }
+
+    /// The node has stopped, and a checkpoint or a snapshot covers all commands that it has applied.
+    pub fn seal(&mut self) {
+        self.member.seal(&mut self.history);
     }
 
     /// Calls `propose` if all members allow newer rules. It returns the entry that activates them.

@@ -12,9 +12,10 @@ const REMINDER: Duration = Duration::from_secs(600);
 /// After how many leadership timeouts a leader has removed the leaving voters that are down.
 const REMOVAL_TIMEOUTS: u32 = 4;
 
-const UNCONFIRMED: &str = "it has started with an empty log, and no majority has the same state yet. If it runs a new release, roll \
-    that back, and raise `RULES` for any change of `apply`. Otherwise start the members that are down, and look for replicas that \
-    differ or cannot be compared in the logs. To trust this node anyway, stop it, and move the file `commit` out of its directory";
+const UNCONFIRMED: &str = "it has started with an empty log, or with another release after a crash, and no majority has confirmed its \
+    state yet. If it runs a new release, roll that back, and raise `RULES` for any change of `apply`. Otherwise start the members that \
+    are down, and look for replicas that differ or cannot be compared in the logs. To trust this node anyway, stop it, and move the file \
+    `commit` out of its directory";
 
 const CHANGING: &str = "voters are being removed, and a restart of another node could leave too few for that. The leader logs \
     which nodes it is waiting for";
@@ -74,7 +75,7 @@ impl Clearance {
         standing: Standing,
         is_safe: impl FnOnce() -> bool,
     ) -> bool {
-        let is_unconfirmed = standing == Standing::Unconfirmed;
+        let is_unconfirmed = standing.awaits_confirmation();
         if (is_unconfirmed || !self.is_granted) && cluster.has_vote() {
             self.voters = self.voters.observe(now, cluster, is_safe);
             self.is_granted = self.voters == Voters::Settled && !is_unconfirmed;

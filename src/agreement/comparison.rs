@@ -4,10 +4,11 @@
 //! wrong, and because a bug that affects all replicas would otherwise stop the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Cluster, Digest, Machine, Subject, Tally, Verdict};
+use super::{Answer, Cluster, Digest, Machine, Standing, Subject, Tally, Verdict};
 use crate::diagnostics::rate_limit::LineBudget;
 use crate::types::id::Id;
 
@@ -25,13 +26,21 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Comparison<I> {
     subject: Subject,
-    phase: Phase<I>,
+    phase: Phase,
+    /// The digests of the subject, and the members that were confirmed when they sent theirs.
+    digests: BTreeMap<I, Arc<Digest>>,
+    confirmed: BTreeSet<I>,
+    /// A digest has arrived since the last verdicts.
+    has_news: bool,
+    /// When to ask the members again, even if no round begins.
+    pub(super) ask_at: Option<Instant>,
     /// When the leader's state machine had not reached the subject's entry yet.
     began: Instant,
     /// How long to wait for the leader's digest.
     patience: Duration,
-    /// A member has had newer rules than the active ones during this comparison.
-    is_mixed: bool,
+    /// The rules that were active when this comparison began, and the newest that a member has had since.
+    active_rules: u32,
+    newest_rules: u32,
     /// The members that wait for their first verdict, and for which a pause was cut short.
     hurried: BTreeSet<I>,
     differing: Differing<I>,
@@ -39,25 +48,17 @@ pub(super) struct Comparison<I> {
 
 /// `until` is the time to choose another subject.
 #[derive(Debug)]
-enum Phase<I> {
+enum Phase {
     /// The leader waits for its own digest.
     Digesting,
     Collecting {
         own: Arc<Digest>,
-        digests: BTreeMap<I, Arc<Digest>>,
         until: Instant,
     },
     /// There is no subject, or the leader has no digest of it.
-    Resting { until: Instant },
-}
-
-impl<I> Phase<I> {
-    fn until(&mut self) -> Option<&mut Instant> {
-        match self {
-            Self::Digesting => None,
-            Self::Collecting { until, .. } | Self::Resting { until } => Some(until),
-        }
-    }
+    Resting {
+        until: Instant,
+    },
 }
 
 impl<I: Id> Comparison<I> {
@@ -65,9 +66,14 @@ impl<I: Id> Comparison<I> {
         Self {
             subject: Subject::default(),
             phase: Phase::Resting { until: now + PAUSE },
+            digests: BTreeMap::new(),
+            confirmed: BTreeSet::new(),
+            has_news: false,
+            ask_at: None,
             began: now,
             patience: PATIENCE,
-            is_mixed: false,
+            active_rules: 0,
+            newest_rules: 0,
             hurried: BTreeSet::new(),
             differing: Differing {
                 since: BTreeMap::new(),
@@ -78,23 +84,41 @@ impl<I: Id> Comparison<I> {
     }
 
     /// Keeps the digest that a member has reported, if it belongs to the subject.
-    pub(super) fn insert(&mut self, id: &I, digest: Option<Digest>) {
-        if let Phase::Collecting { digests, .. } = &mut self.phase
-            && let Some(digest) = digest.filter(|it| it.index == self.subject.index)
-        {
-            digests.insert(id.clone(), Arc::new(digest));
+    pub(super) fn insert(&mut self, id: &I, answer: Answer) {
+        self.newest_rules = self.newest_rules.max(answer.rules);
+        let is_confirmed = answer.is_confirmed();
+        if let Some(digest) = answer.digest.filter(|it| it.index == self.subject.index) {
+            self.has_news |= self.digests.get(id).is_none_or(|it| **it != digest);
+            self.digests.insert(id.clone(), Arc::new(digest));
+            self.set_confirmed(id, is_confirmed);
         }
+    }
+
+    fn set_confirmed(&mut self, id: &I, is_confirmed: bool) {
+        self.confirmed.remove(id);
+        self.confirmed.extend(is_confirmed.then(|| id.clone()));
     }
 
     /// Ends the pause once for a member that is not ready without a verdict. After a large digest, the pause lasts for minutes.
     pub(super) fn hurry(&mut self, id: &I, is_unconfirmed: bool) {
         if !is_unconfirmed {
             self.hurried.remove(id);
-        } else if let Some(until) = self.phase.until()
-            && self.hurried.insert(id.clone())
-        {
-            *until = self.began;
+        } else if self.hurried.insert(id.clone()) && !matches!(self.phase, Phase::Digesting) {
+            (self.phase, self.ask_at) = (Phase::Resting { until: self.began }, Some(self.began));
         }
+    }
+
+    /// Whether the leader and all members that it reaches have their digests.
+    fn is_complete(&self, cluster: &Cluster<'_, I>) -> bool {
+        let mut followers = cluster.state.followers().iter();
+        matches!(self.phase, Phase::Collecting { .. })
+            && followers.all(|id| self.digests.contains_key(id))
+    }
+
+    /// Whether there is something to tell the members before the next round.
+    #[inline]
+    pub(super) fn is_due(&self, now: Instant, cluster: &Cluster<'_, I>) -> bool {
+        self.has_news && self.is_complete(cluster) || self.ask_at.is_some_and(|at| at <= now)
     }
 
     /// Waits for the leader's own digest, and measures its cost.
@@ -118,63 +142,78 @@ impl<I: Id> Comparison<I> {
         if took <= self.patience / 4 {
             self.patience = PATIENCE.max(self.patience / 2);
         }
-        self.phase = own.map_or(Phase::Resting { until }, |own| Phase::Collecting {
-            own: Arc::clone(own),
-            digests: BTreeMap::from([(me.clone(), Arc::clone(own))]),
-            until,
-        });
+        (self.phase, self.ask_at) = (Phase::Resting { until }, self.ask_at.or(Some(until)));
+        if let Some(own) = own.cloned() {
+            self.digests.insert(me.clone(), Arc::clone(&own));
+            (self.phase, self.has_news) = (Phase::Collecting { own, until }, true);
+        }
     }
 
-    /// Judges the digests. Returns the subject of the next round, and the verdicts on it.
-    pub(super) fn end_round(
+    /// Judges the digests. Returns the subject of the next questions, and the verdicts on it.
+    pub(super) fn judge(
         &mut self,
         now: Instant,
         cluster: &Cluster<'_, I>,
         machine: &Machine<'_>,
-        is_mixed: bool,
+        standing: Standing,
     ) -> (Subject, BTreeMap<I, Verdict>) {
         let members = cluster.members();
-        self.is_mixed |= is_mixed;
         self.hurried.retain(|id| members.contains(id));
+        self.digests.retain(|id, _| members.contains(id));
         self.differing.since.retain(|id, _| members.contains(id));
-        // With a long `leadership_timeout`, the pause can end before the followers were asked for their finished digests.
-        let waited = now.saturating_duration_since(self.began);
-        let has_asked = waited >= cluster.leadership_timeout.saturating_mul(3);
+        self.set_confirmed(cluster.me, standing.is_confirmed());
+        // A member of protocol 1 sends its digest only in a later round, and one whose digest has failed sends none.
+        let (waited, is_complete) = (
+            now.saturating_duration_since(self.began),
+            self.is_complete(cluster),
+        );
+        let has_asked = is_complete || waited >= cluster.leadership_timeout.saturating_mul(3);
+        // The members must get the final verdicts before the next subject.
+        let has_final_news = mem::take(&mut self.has_news) && is_complete;
         let (mut verdicts, mut do_hashes_differ) = (BTreeMap::new(), false);
-        if let Phase::Collecting {
-            own,
-            digests,
-            until,
-        } = &mut self.phase
-        {
-            digests.retain(|id, _| members.contains(id));
-            let mut hashes = digests.values().map(|it| it.complete);
-            do_hashes_differ = (hashes.next()).is_some_and(|first| hashes.any(|it| it != first));
-            let tally = Tally::of(own, digests, &members, cluster.state.voters());
-            if !self.subject.is_thorough && tally.judged().count() < digests.len() {
-                // Only thorough digests tell a new field from a wrong state.
-                *until = now;
+        let (until, may_begin) = match &mut self.phase {
+            Phase::Digesting => (now, false),
+            Phase::Resting { until } => (*until, true),
+            Phase::Collecting { own, until } => {
+                let digests = &self.digests;
+                do_hashes_differ = digests.values().any(|it| it.complete != own.complete);
+                let tally = Tally::of(
+                    own,
+                    digests,
+                    &self.confirmed,
+                    &members,
+                    cluster.state.voters(),
+                );
+                if !self.subject.is_thorough && tally.judged().count() < digests.len() {
+                    // Only thorough digests tell a new field from a wrong state.
+                    *until = now;
+                }
+                let is_over = has_asked && *until <= now;
+                (self.differing).update(now, cluster, (own.index, &tally), is_over);
+                let binds = self.newest_rules.max(machine.newest) <= self.active_rules;
+                verdicts.extend(
+                    tally
+                        .judged()
+                        .map(|it| (it.0.clone(), tally.verdict_for(it.0, binds))),
+                );
+                (*until, has_asked && !has_final_news)
             }
-            let is_over = has_asked && *until <= now;
-            (self.differing).update(now, cluster, (own.index, &tally), is_over);
-            let verdict = |(id, _): (&I, _)| (id.clone(), tally.verdict_for(id, !self.is_mixed));
-            verdicts.extend(tally.judged().map(verdict));
-        }
-        match self.phase.until().copied() {
-            None if has_asked && waited >= self.patience => self.give_up(now, cluster.me),
-            Some(until) if has_asked && until <= now && machine.compares && members.len() > 1 => {
-                // No state machine has passed the last entry, and the question leaves before later entries are committed.
-                self.begin(now, cluster.last, do_hashes_differ);
-                verdicts.clear();
-            }
-            _ => {}
+        };
+        self.ask_at = (until > now || has_final_news).then_some(until);
+        if may_begin && until <= now && machine.compares && members.len() > 1 {
+            // No state machine has passed the last entry, and the question leaves before later entries are committed.
+            self.begin(now, cluster.last, do_hashes_differ);
+            (self.active_rules, self.newest_rules) = (machine.in_force, 0);
+            verdicts.clear();
+        } else if matches!(self.phase, Phase::Digesting) && has_asked && waited >= self.patience {
+            self.give_up(now, cluster.me);
         }
         (self.subject, verdicts)
     }
 
     fn begin(&mut self, now: Instant, index: u64, is_thorough: bool) {
         (self.subject, self.phase) = (Subject { index, is_thorough }, Phase::Digesting);
-        (self.began, self.is_mixed) = (now, false);
+        (self.began, self.digests, self.confirmed) = (now, BTreeMap::new(), BTreeSet::new());
     }
 
     /// The log may not have grown. After a round without a subject, the members answer a request for the same entry again.
@@ -246,6 +285,9 @@ impl<I: Id> Differing<I> {
         } else if majority.is_empty() {
             tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}, and no state has a majority: fix the state machine, then back up \
                 the replica that you trust, move all logs aside, and restore the cluster from that backup");
+        } else if tally.is_overruled {
+            tracing::error!(node = ?me, "the replicas {named:?} differ from {majority:?} at entry {index}, and none of them is confirmed: keep {majority:?} \
+                and their logs, which have the acknowledged state. If {named:?} run a new release, roll them back. Otherwise fix the state machine");
         } else {
             tracing::error!(node = ?me, "the replicas {named:?} differ from {majority:?} at entry {index}: if {named:?} run a new release, roll them back. \
                 Otherwise fix the state machine, then restart them one at a time, with their logs moved aside");

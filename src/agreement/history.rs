@@ -16,18 +16,42 @@ pub enum Standing {
     Trusted,
     /// The state may be wrong. It gets no checkpoint and no snapshot, so that a rollback can rebuild the right one from the log.
     Doubted,
+    /// Another executable has crashed on this log, after commands that no checkpoint covers. It is treated as unconfirmed for as long
+    /// as a member can confirm it. It is stored as doubted, so that a rollback needs no confirmation.
+    Unchecked,
     /// The node has joined a cluster with an empty log, so it has had no checkpoint, and no majority has shared its state yet. It is
-    /// treated as doubted, and is not ready.
+    /// treated as doubted, is not ready, and serves only if a trusted member runs the same executable.
     Unconfirmed,
     /// A majority has another state, so this one must also serve nobody.
     Outvoted,
 }
 
-/// The checkpoint and the standing, which persist across restarts.
+impl Standing {
+    /// Whether this node has had the acknowledged state, and no majority has outvoted it since.
+    pub fn is_confirmed(self) -> bool {
+        self <= Self::Doubted
+    }
+
+    pub fn awaits_confirmation(self) -> bool {
+        matches!(self, Self::Unchecked | Self::Unconfirmed)
+    }
+
+    /// The standing with which the next process starts.
+    pub fn stored(self) -> Self {
+        match self {
+            Self::Unchecked => Self::Doubted,
+            other => other,
+        }
+    }
+}
+
+/// The facts about a node's state that persist across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct History {
     pub checkpoint: Option<Checkpoint>,
     pub standing: Standing,
+    /// The executable that may have applied commands after the checkpoint. It is 0 after a clean stop.
+    pub executable: u64,
 }
 
 impl History {
@@ -38,6 +62,19 @@ impl History {
         if self.checkpoint.as_ref().is_none_or(is_older) {
             self.checkpoint = Some(Arc::clone(checkpoint));
         }
+    }
+
+    /// A member restarts with `executable`, and its log has entries that neither its checkpoint nor a snapshot covers.
+    pub fn replay_unchecked(&mut self, executable: u64) {
+        if ![0, executable].contains(&self.executable) {
+            self.standing = self.standing.max(Standing::Unchecked);
+        }
+    }
+
+    /// No member can confirm the state. The node serves it anyway, because its release may be the fix for a crash of all nodes.
+    pub(super) fn presume(&mut self) {
+        debug_assert!(self.standing.awaits_confirmation());
+        self.standing = Standing::Doubted;
     }
 
     /// The node has joined a running cluster with an empty log.

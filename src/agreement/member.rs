@@ -17,6 +17,8 @@ enum Stage {
     #[default]
     Unjudged,
     Judged,
+    /// The node has stopped, and its checkpoint or its snapshot covers all commands that it has applied.
+    Sealed,
 }
 
 #[derive(Debug, Default)]
@@ -26,7 +28,9 @@ pub(super) struct Member {
     is_typed: bool,
     /// From the leader's latest question.
     subject: Subject,
-    verdict: Verdict,
+    is_unconfirmable: bool,
+    /// The latest verdict and its entry. The next comparison can begin before this node has taken it in.
+    verdict: (Verdict, u64),
     /// The digest for which the state machine was last asked.
     requested: Subject,
     /// When to repeat that request, whose digest has failed.
@@ -44,8 +48,17 @@ impl Member {
     }
 
     pub(super) fn on_question(&mut self, question: &Question) {
-        (self.subject, self.verdict) = (question.subject, question.verdict);
+        (self.subject, self.is_unconfirmable) = (question.subject, question.is_unconfirmable);
         self.subject.is_thorough &= self.is_typed;
+        if question.verdict != Verdict::Pending || self.verdict.0 == Verdict::Never {
+            self.verdict = (question.verdict, question.subject.index);
+        }
+    }
+
+    pub(super) fn seal(&mut self, history: &mut History) {
+        if history.standing == Standing::Trusted {
+            (self.stage, history.executable) = (Stage::Sealed, 0);
+        }
     }
 
     /// A node that joins a cluster replays its history through an `apply` that nothing has checked. A founder has no history to change.
@@ -59,27 +72,44 @@ impl Member {
         }
     }
 
+    /// `executable` is this node's own, or 0. `is_vouched_for`: a trusted member runs it too.
     pub(super) fn judge<I: Id>(
         &mut self,
         cluster: &Cluster<'_, I>,
         machine: &Machine<'_>,
+        (executable, is_vouched_for): (u64, bool),
         history: &mut History,
     ) {
+        if self.stage == Stage::Sealed {
+            return;
+        }
+        let (verdict, index) = self.verdict;
         if let Some(digest) = machine.digest
-            && (digest.index, Some(digest.complete)) == (self.subject.index, self.verdict.hash())
+            && (digest.index, Some(digest.complete)) == (index, verdict.hash())
         {
             debug_assert!(self.stage != Stage::New, "a leader judges only members");
-            self.stage = Stage::Judged;
-            history.judge(digest, self.verdict, machine.newest > machine.in_force);
+            (self.stage, self.verdict) = (Stage::Judged, Default::default());
+            history.judge(digest, verdict, machine.newest > machine.in_force);
         }
         // No comparison would ever clear a node that is left alone, or that was restarted under a leader that judges nobody.
-        let is_stranded = self.verdict == Verdict::Never && self.stage != Stage::Judged;
+        let is_stranded = verdict == Verdict::Never && self.stage != Stage::Judged;
         let is_alone = match cluster.state.voters() {
-            [voter] => voter == cluster.me || history.standing != Standing::Unconfirmed,
+            [voter] => voter == cluster.me || history.standing.is_confirmed(),
             voters => voters.is_empty(),
+        };
+        let waits_in_vain = match history.standing {
+            Standing::Unchecked => self.is_unconfirmable || machine.failed != 0,
+            Standing::Unconfirmed => self.is_unconfirmable && is_vouched_for,
+            _ => false,
         };
         if !machine.compares || is_alone || is_stranded {
             history.trust();
+        } else if waits_in_vain {
+            tracing::warn!(node = ?cluster.me, "no running member can confirm this node's state, so it serves that state unchecked");
+            history.presume();
+        }
+        if machine.is_checked && history.standing != Standing::Unchecked {
+            history.executable = executable;
         }
     }
 

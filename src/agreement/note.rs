@@ -3,6 +3,7 @@
 //! A note is a `MessagePack` map with the names of its fields, inside the bytes of a message. So whatever codec the transport has, a
 //! later release can add a field with `#[serde(default)]`, which this one ignores, or a kind, which this one counts as unsupported.
 
+use std::ops::Not;
 use std::{error, fmt};
 
 use bytes::Bytes;
@@ -17,6 +18,9 @@ pub enum Note {
     Greeting {
         release: Release,
         wants_reply: bool,
+        /// The sender has checked its replay, and no comparison doubts its state.
+        #[serde(default, skip_serializing_if = "Not::not")]
+        is_trusted: bool,
     },
     /// The sender is stopping.
     Farewell {},
@@ -55,7 +59,7 @@ pub struct Subject {
     pub is_thorough: bool,
 }
 
-/// The leader sends it to each member in each round.
+/// The leader sends it to each member in each round, and again whenever its comparison has moved on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
     pub term: u64,
@@ -63,8 +67,12 @@ pub struct Question {
     pub subject: Subject,
     /// On the digest that the receiver has reported for that subject.
     pub verdict: Verdict,
+    /// The leader has no digest, or reaches no confirmed member. So waiting for a confirmation would be in vain.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_unconfirmable: bool,
 }
 
+/// A member sends it for each question, and again when it has finished the digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// Those of the question.
@@ -74,8 +82,16 @@ pub struct Answer {
     pub rules: u32,
     /// The member is not ready until a majority has shared its state.
     pub is_unconfirmed: bool,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_outvoted: bool,
     /// Its latest digest, of whichever entry.
     pub digest: Option<Digest>,
+}
+
+impl Answer {
+    pub(super) fn is_confirmed(&self) -> bool {
+        !self.is_unconfirmed && !self.is_outvoted
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -52,7 +52,11 @@ impl Peer {
 
 #[derive(Debug)]
 pub(super) struct Releases<I> {
-    own: Release,
+    pub(super) own: Release,
+    /// What this node says in its greetings.
+    pub(super) is_trusted: bool,
+    /// A trusted member has greeted this node with the same executable.
+    pub(super) is_vouched_for: bool,
     peers: BTreeMap<I, Peer>,
     /// The members that run another release, each with its executable.
     pub(super) others: BTreeMap<I, u64>,
@@ -68,6 +72,8 @@ impl<I: Id> Releases<I> {
     pub(super) fn new(now: Instant, own: Release) -> Self {
         Self {
             own,
+            is_trusted: false,
+            is_vouched_for: false,
             peers: BTreeMap::new(),
             others: BTreeMap::new(),
             is_starting: true,
@@ -124,10 +130,10 @@ impl<I: Id> Releases<I> {
     }
 
     fn greeting(&self, wants_reply: bool) -> Note {
-        let release = self.own;
         Note::Greeting {
-            release,
+            release: self.own,
             wants_reply,
+            is_trusted: self.is_trusted,
         }
     }
 
@@ -135,9 +141,10 @@ impl<I: Id> Releases<I> {
         &mut self,
         now: Instant,
         from: &I,
-        (release, wants_reply): (Release, bool),
+        (release, wants_reply, is_trusted): (Release, bool, bool),
         outbox: &mut Outbox<I>,
     ) {
+        self.is_vouched_for |= is_trusted && release.executable == self.own.executable;
         (self.peers).insert(
             from.clone(),
             Peer::Known {

@@ -4,11 +4,13 @@
 //! puts them in force. Nothing else is stored.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::time::{Duration, Instant};
 
 use super::comparison::Comparison;
-use super::{Answer, Cluster, Machine, Note, Outbox, Question, Verdict};
+use super::{Answer, Cluster, Machine, Note, Outbox, Question, Standing, Verdict};
 use crate::types::id::Id;
+use crate::types::membership::MembershipVersion;
 
 /// How often the leader names the members that hold new rules back.
 const REMINDER: Duration = Duration::from_secs(60);
@@ -22,10 +24,16 @@ pub(super) struct Survey<I> {
     pub(super) term: u64,
     /// The cluster has no entries of earlier terms.
     is_first_term: bool,
+    /// A new member must not wait for the next round.
+    membership: MembershipVersion,
     round: u64,
     began: Instant,
     /// The rules that members have allowed in this round. Older reports do not count: the member may have gone back to another release.
     allowed: BTreeMap<I, u32>,
+    /// A confirmed member has answered in this round.
+    has_confirmed_member: bool,
+    /// The result of the last round.
+    is_unconfirmable: bool,
     /// The newest rules that all members allow, and the newest that were proposed in this term.
     agreed: u32,
     proposed: u32,
@@ -41,9 +49,12 @@ impl<I: Id> Survey<I> {
             me: cluster.me.clone(),
             term: cluster.state.term(),
             is_first_term: cluster.first == Some(1),
+            membership: MembershipVersion::default(),
             round: 0,
             began: now,
             allowed: BTreeMap::new(),
+            has_confirmed_member: false,
+            is_unconfirmable: false,
             agreed: 0,
             proposed: 0,
             reminded: None,
@@ -56,22 +67,29 @@ impl<I: Id> Survey<I> {
         if (answer.term, answer.round) == (self.term, self.round) {
             self.allowed.insert(from.clone(), answer.rules);
         }
+        self.has_confirmed_member |= answer.is_confirmed();
         self.comparison.hurry(from, answer.is_unconfirmed);
-        self.comparison.insert(from, answer.digest);
+        self.comparison.insert(from, answer);
     }
 
-    /// If a round begins, returns the question for this node.
+    /// If it asks the members, it returns the question for this node.
     pub(super) fn update(
         &mut self,
         now: Instant,
         cluster: &Cluster<'_, I>,
-        machine: &Machine<'_>,
+        (machine, standing): (&Machine<'_>, Standing),
         outbox: &mut Outbox<I>,
     ) -> Option<Question> {
         self.comparison.watch(now, cluster.me, machine);
-        let is_due = self.round == 0
+        let is_round_due = self.round == 0
             || now.saturating_duration_since(self.began) >= cluster.leadership_timeout;
-        let own = is_due.then(|| self.begin_round(now, cluster, machine, outbox));
+        if is_round_due {
+            self.begin_round(now, cluster, machine, standing);
+        }
+        let membership = cluster.state.hard_state().membership().version;
+        let has_changed = mem::replace(&mut self.membership, membership) != membership;
+        let is_due = is_round_due || has_changed || self.comparison.is_due(now, cluster);
+        let own = is_due.then(|| self.ask(now, cluster, (machine, standing), outbox));
         self.agreed = 0;
         if machine.rules() > machine.in_force.max(self.proposed) {
             let allowed = (cluster.state.members()).map(|id| self.allowed_by(id, machine));
@@ -86,17 +104,30 @@ impl<I: Id> Survey<I> {
         now: Instant,
         cluster: &Cluster<'_, I>,
         machine: &Machine<'_>,
-        outbox: &mut Outbox<I>,
-    ) -> Question {
+        standing: Standing,
+    ) {
         // A state machine that still replays the log does not know the rules in force.
         if self.round > 1 && Some(machine.applied) >= cluster.first {
             self.remind(now, cluster, machine);
         }
-        let newest = self.allowed.values().fold(machine.newest, |a, b| a.max(*b));
-        let is_mixed = newest > machine.in_force;
-        let (subject, verdicts) = self.comparison.end_round(now, cluster, machine, is_mixed);
+        let mut followers = cluster.state.followers().iter();
+        let have_answered = self.round > 0 && followers.all(|id| self.allowed.contains_key(id));
+        let has_confirmed = mem::take(&mut self.has_confirmed_member) || standing.is_confirmed();
+        self.is_unconfirmable = machine.failed != 0 || have_answered && !has_confirmed;
+        (self.comparison).hurry(cluster.me, standing.awaits_confirmation());
         (self.round, self.began) = (self.round + 1, now);
         self.allowed.clear();
+    }
+
+    #[cold]
+    fn ask(
+        &mut self,
+        now: Instant,
+        cluster: &Cluster<'_, I>,
+        (machine, standing): (&Machine<'_>, Standing),
+        outbox: &mut Outbox<I>,
+    ) -> Question {
+        let (subject, verdicts) = self.comparison.judge(now, cluster, machine, standing);
         let question = |id: &I| Question {
             term: self.term,
             round: self.round,
@@ -105,6 +136,7 @@ impl<I: Id> Survey<I> {
                 true => verdicts.get(id).copied().unwrap_or_default(),
                 false => Verdict::Never,
             },
+            is_unconfirmable: self.is_unconfirmable,
         };
         for id in cluster.members().into_iter().filter(|id| *id != cluster.me) {
             outbox.send(id, Note::Question(question(id)));

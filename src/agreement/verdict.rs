@@ -43,13 +43,19 @@ pub struct Tally<'a, I> {
     votes: BTreeMap<&'a I, (u64, u64)>,
     majority: Option<u64>,
     is_unanimous: bool,
+    /// Most members have another state than `majority`, but none of those is confirmed.
+    pub(super) is_overruled: bool,
 }
 
 impl<'a, I: Ord> Tally<'a, I> {
     /// `digests` includes the leader's `own`. One that differs from it is judged only if both are thorough.
+    ///
+    /// A majority counts only if one of its members is `confirmed`. Otherwise two new disks with a changed `apply` could confirm each
+    /// other, and outvote the only node with the acknowledged state. If no member is confirmed, all of them must agree.
     pub fn of(
         own: &Digest,
         digests: &'a BTreeMap<I, Arc<Digest>>,
+        confirmed: &BTreeSet<I>,
         members: &BTreeSet<&I>,
         voters: &[I],
     ) -> Self {
@@ -72,10 +78,19 @@ impl<'a, I: Ord> Tally<'a, I> {
         let total = members.iter().filter(counts).count();
         let has_majority =
             |state: &u64| states.clone().filter(|it| it == state).count() * 2 > total;
+        let most = states.clone().find(has_majority);
+        let backed = votes.iter().filter(|it| confirmed.contains(it.0));
+        let backed = BTreeSet::from_iter(backed.map(|(_, vote)| vote.1));
+        let majority = most.and_then(|state| match backed.first() {
+            _ if backed.contains(&state) => Some(state),
+            Some(only) => (backed.len() == 1).then_some(*only),
+            None => (is_unanimous && votes.len() == total).then_some(state),
+        });
         Self {
-            majority: states.clone().find(has_majority),
+            majority,
             votes,
             is_unanimous,
+            is_overruled: majority.is_some() && majority != most,
         }
     }
 

@@ -236,8 +236,9 @@ impl<I: Id> Vetting<I> {
             Note::Greeting {
                 release,
                 wants_reply,
+                is_trusted,
             } => {
-                (self.releases).on_greeting(now, from, (release, wants_reply), outbox);
+                (self.releases).on_greeting(now, from, (release, wants_reply, is_trusted), outbox);
             }
             Note::Farewell {} => self.releases.on_farewell(now, from),
             Note::Samples { proposals } if self.samples.1 < MAX_SAMPLES => {

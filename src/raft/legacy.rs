@@ -7,7 +7,7 @@
 //! |---|---|---|---|
 //! | question | term, subject | verdict | whether the digest must be thorough, and the judged hash |
 //! | answer | term, index of the digest | rules, and [`IS_UNCONFIRMED`] | the complete hash, the fingerprint and the fields |
-//! | greeting | | whether it wants a reply | executable, platform, rules, and from protocol 2 on that number. Empty in a farewell. |
+//! | greeting | | whether it wants a reply | executable, platform, rules, and from protocol 2 on that number, and 1 if it is trusted. Empty in a farewell. |
 //! | samples | | | a proposal |
 //! | findings | | | session, serial number, checksum and the error |
 //!
@@ -136,6 +136,7 @@ impl<I: Id> Legacy<I> {
                     round,
                     subject,
                     verdict,
+                    is_unconfirmable: false,
                 })
             }
             ANSWER => Note::Answer(Answer {
@@ -143,6 +144,7 @@ impl<I: Id> Legacy<I> {
                 round,
                 rules: it.commit as u32,
                 is_unconfirmed: it.commit & IS_UNCONFIRMED != 0,
+                is_outvoted: false,
                 digest: read_digest(index, parts.next()?),
             }),
             GREETING => {
@@ -152,6 +154,7 @@ impl<I: Id> Legacy<I> {
                 release.map_or(Note::Farewell {}, |release| Note::Greeting {
                     release,
                     wants_reply,
+                    is_trusted: part.get(1) == Some(&1),
                 })
             }
             SAMPLES => Note::Samples {
@@ -200,11 +203,13 @@ impl<I: Id> Legacy<I> {
             Note::Greeting {
                 release,
                 wants_reply,
+                is_trusted,
             } => {
                 part.put_u64_le(release.executable);
                 part.put_u32_le(release.platform);
                 part.put_u32_le(release.rules);
                 part.put_u8(Profile::CURRENT.protocol);
+                part.extend(is_trusted.then_some(1));
                 (GREETING, (0, 0, 0), u64::from(*wants_reply))
             }
             Note::Farewell {} => (GREETING, (0, 0, 0), 0),

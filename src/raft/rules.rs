@@ -140,6 +140,7 @@ impl SharedRules {
         let digest = lock(&self.digest);
         let machine = Machine {
             applied,
+            is_checked,
             newest: self.newest.load(SeqCst),
             allowed: u32::from(is_checked) * self.allowed.load(SeqCst),
             in_force: self.in_force.load(SeqCst),

@@ -3,8 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::untyped::{Shared, UntypedHandle};
+use tokio::time::{Instant, timeout_at};
+
+use super::untyped::{Shared, StateGuard, UntypedHandle};
 use super::{ReplicatedHandle, RequestError, StateMachine};
+use crate::raft::relay::UNCONFIRMED;
 use crate::runtime::clock::now;
 use crate::types::state::NodeState;
 
@@ -18,8 +21,8 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// A node is ready if it has [caught up](Self::is_caught_up) and is a voter. After its start, it also waits for two things, and logs a
     /// warning if that takes more than 30 s:
     ///
-    /// - If it has joined with an empty log, a majority must [have the same state](super#how-replicas-are-compared). So a release
-    ///   with a changed `apply` stops a rollout onto new disks at the first node.
+    /// - If it has joined with an empty log, or runs another release after a crash, its state must be
+    ///   [confirmed](super#unconfirmed-nodes). So a release with a changed `apply` stops a rollout at the first node.
     /// - If voters are being removed, that must finish, because the next restart could leave too few of them for a quorum.
     ///
     /// A node stops being ready if it has been without a leader, has not been polled, or has been
@@ -92,7 +95,7 @@ impl UntypedHandle {
         } else if is_shrinking {
             "voters are being removed, and the leader logs which nodes it is waiting for"
         } else {
-            "this node has started with an empty log, and no majority has confirmed its state yet"
+            UNCONFIRMED
         })
     }
 
@@ -108,7 +111,7 @@ impl UntypedHandle {
     pub(super) fn check_watchable(&self) -> Result<(), RequestError> {
         match self.shared.is_stopping() {
             true => Err(RequestError::Stopped),
-            false => self.check_member(),
+            false => self.check_member().and_then(|()| self.check_confirmed()),
         }
     }
 
@@ -118,6 +121,39 @@ impl UntypedHandle {
             return Err(RequestError::Unavailable(cause.to_owned()));
         }
         Ok(())
+    }
+
+    /// Refuses the request of a caller that can move on to another node, where a local one would wait.
+    pub(super) fn check_confirmed(&self) -> Result<(), RequestError> {
+        if self.shared.activity.borrow().is_unconfirmed {
+            self.check_agreement()?;
+            return Err(RequestError::Unavailable(format!(
+                "{UNCONFIRMED}: use another node"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Keeps the lock of a state that may be served. Otherwise it waits for the confirmation, and locks the state again.
+    pub(super) async fn await_confirmation(
+        &self,
+        stored: StateGuard,
+        deadline: Instant,
+    ) -> Result<StateGuard, RequestError> {
+        if !self.shared.activity.borrow().is_unconfirmed {
+            return Ok(stored);
+        }
+        drop(stored);
+        let mut activity = self.shared.activity.clone();
+        let decided = activity.wait_for(|it| !it.is_unconfirmed || it.is_outvoted || it.has_left);
+        if timeout_at(deadline, decided)
+            .await
+            .is_ok_and(|it| it.is_err())
+        {
+            return Err(RequestError::Stopped);
+        }
+        self.check_member().and_then(|()| self.check_confirmed())?;
+        self.lock_state(deadline).await
     }
 }
 

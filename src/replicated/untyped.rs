@@ -108,18 +108,19 @@ impl UntypedHandle {
         async move { while caught_up.changed().await.is_ok() {} }
     }
 
-    /// Waits while the state differs from that of a majority, and locks it. `None`: it will never be readable.
+    /// Waits while the state is unconfirmed or differs from that of a majority, and locks it. `None`: it will never be readable.
     pub(super) async fn agreed_state(
         &self,
         changed: &mut watch::Receiver<u32>,
     ) -> Option<StateGuard> {
         let mut activity = self.shared.activity.clone();
-        let agreed = activity.wait_for(|it| !it.is_outvoted || it.has_left);
+        let is_agreed = |it: &Activity| !it.is_outvoted && !it.is_unconfirmed;
+        let agreed = activity.wait_for(|it| is_agreed(it) || it.has_left);
         agreed
-            .map_ok(|it| it.is_outvoted)
+            .map_ok(|it| is_agreed(&it))
             .await
             .ok()
-            .filter(|it| !it)?;
+            .filter(|it| *it)?;
         changed.mark_unchanged();
         Some(self.shared.stored.read().await).filter(|it| !it.is_broken)
     }
@@ -223,7 +224,8 @@ impl UntypedHandle {
     pub(super) async fn confirmed_state(&self) -> Result<StateGuard, RequestError> {
         let deadline = self.deadline();
         self.confirm(deadline).await?;
-        self.lock_state(deadline).await
+        let stored = self.lock_state(deadline).await?;
+        self.await_confirmation(stored, deadline).await
     }
 
     /// Waits until this node's state includes everything that is committed now.

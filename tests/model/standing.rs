@@ -1,4 +1,4 @@
-//! The standing of each node, while disks are replaced, releases change, any members take part in a comparison, and its verdicts arrive
+//! The standing of each node, while disks are replaced, releases change after a stop or a crash, any members take part in a comparison, and its verdicts arrive
 //! at any time, repeatedly or never. A node has the acknowledged state, or that of a changed `apply`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use stateright::{Model, Property};
 use streamraft::agreement::{Digest, History, Standing, Tally, Verdict};
 
-use crate::run::{Search, check, detect, is_large};
+use crate::run::{Search, check, is_large};
 
 const RIGHT: u64 = 1;
 const WRONG: u64 = 2;
@@ -46,7 +46,9 @@ impl World {
         let answered = ids.iter().filter(|id| present & 1 << **id != 0);
         let digests = BTreeMap::from_iter(answered.map(|id| (*id, digest(self.nodes[*id].hash))));
         let own = digests.values().next().expect("the leader takes part");
-        let tally = Tally::of(own, &digests, &BTreeSet::from_iter(&ids), &ids);
+        let is_confirmed = |id: &usize| self.nodes[*id].history.standing.is_confirmed();
+        let confirmed = digests.keys().copied().filter(is_confirmed).collect();
+        let tally = Tally::of(own, &digests, &confirmed, &BTreeSet::from_iter(&ids), &ids);
         Vec::from_iter(digests.keys().map(|id| (*id, tally.verdict_for(id, true))))
     }
 }
@@ -58,6 +60,8 @@ enum Step {
     NewDisk(usize, u64),
     /// Possible only if the replay reaches the node's checkpoint.
     Restart(usize, u64),
+    /// The same after a crash, whose last commands no checkpoint covers. The hash also stands for the executable.
+    Crash(usize, u64),
 }
 
 #[derive(Debug, PartialEq)]
@@ -85,6 +89,7 @@ impl Model for Bounds {
         let history = History {
             checkpoint: Some(digest(RIGHT)),
             standing: Standing::Trusted,
+            executable: 0,
         };
         let node = Node {
             hash: RIGHT,
@@ -106,7 +111,9 @@ impl Model for Bounds {
                 .filter(|_| world.changes < self.changes)
             {
                 steps.push(Step::NewDisk(id, hash));
-                if (node.history.checkpoint.iter()).all(|it| it.complete == hash) {
+                steps.push(Step::Crash(id, hash));
+                let is_sealed = node.history.standing != Standing::Unchecked;
+                if is_sealed && (node.history.checkpoint.iter()).all(|it| it.complete == hash) {
                     steps.push(Step::Restart(id, hash));
                 }
             }
@@ -125,8 +132,15 @@ impl Model for Bounds {
                 }
             }
             Step::Deliver(id, verdict) => next.nodes[id].judge(verdict),
-            Step::NewDisk(id, hash) | Step::Restart(id, hash) => {
+            Step::NewDisk(id, hash) | Step::Restart(id, hash) | Step::Crash(id, hash) => {
                 let node = &mut next.nodes[id];
+                if matches!(step, Step::Crash(..)) {
+                    if node.history.standing != Standing::Unchecked {
+                        node.history.executable = node.hash;
+                    }
+                    node.history.standing = node.history.standing.stored();
+                    node.history.replay_unchecked(hash);
+                }
                 (node.hash, next.changes) = (hash, world.changes + 1);
                 if matches!(step, Step::NewDisk(..)) {
                     node.history = History::default();
@@ -157,7 +171,7 @@ impl Search for Bounds {
 
     fn judge(_: &Self, world: &World) -> Option<Fault> {
         let outvotes_right = |it: &Verdict| matches!(it, Verdict::Outvoted { hash: RIGHT, .. });
-        let is_confirmed = |it: &Node| it.hash == WRONG && it.history.standing == Standing::Trusted;
+        let is_confirmed = |it: &Node| it.hash == WRONG && it.history.standing.is_confirmed();
         let stays_untrusted = |(id, verdict): (usize, Verdict)| {
             let mut node = world.nodes[id].clone();
             node.judge(verdict);
@@ -197,14 +211,12 @@ fn a_minority_with_a_changed_apply_is_never_confirmed_and_outvotes_nobody() {
     });
 }
 
-/// Nodes that were never confirmed must not outvote one with the acknowledged state. Once that holds, this test fails.
 #[test]
-fn known_fault_two_new_disks_outvote_the_only_confirmed_node() {
-    let bounds = Bounds {
+fn a_majority_with_a_changed_apply_is_never_confirmed_and_outvotes_nobody() {
+    check(Bounds {
         name: "standing-new-majority",
         nodes: 3,
         max_wrong: 2,
-        changes: 2,
-    };
-    detect(bounds, |it| *it == Fault::RightStateOutvoted);
+        changes: if is_large() { 4 } else { 3 },
+    });
 }

@@ -1,4 +1,4 @@
-use super::Standing::{Doubted, Outvoted, Trusted, Unconfirmed};
+use super::Standing::{Doubted, Outvoted, Trusted, Unchecked, Unconfirmed};
 use super::*;
 use crate::agreement::{Field, Mismatch};
 
@@ -34,12 +34,16 @@ fn a_verdict_decides_the_standing_and_the_checkpoint() {
         (Unconfirmed, outvoted(true), false, Outvoted, None),
         (Unconfirmed, outvoted(false), true, Unconfirmed, old),
         (Unconfirmed, split(true), false, Unconfirmed, old),
+        (Unchecked, shared, false, Trusted, new),
+        (Unchecked, outvoted(true), false, Outvoted, None),
+        (Unchecked, outvoted(false), true, Unchecked, old),
         (Trusted, pending, false, Trusted, old),
         (Outvoted, pending, false, Outvoted, old),
     ] {
         let mut history = History {
             checkpoint: Some(Digest::exact(5, 1).into()),
             standing: before,
+            executable: 0,
         };
         history.judge(&digest(), verdict, awaits_rules);
         assert_eq!(
@@ -60,6 +64,7 @@ fn an_older_comparison_and_a_pending_verdict_leave_the_checkpoint() {
         let mut history = History {
             checkpoint: checkpoint.clone(),
             standing: Trusted,
+            executable: 0,
         };
         history.judge(&digest.into(), verdict, false);
         assert_eq!(

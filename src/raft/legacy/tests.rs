@@ -51,6 +51,7 @@ fn question(is_thorough: bool, verdict: Verdict) -> Note {
         round: 4,
         subject,
         verdict,
+        is_unconfirmable: false,
     })
 }
 
@@ -60,11 +61,12 @@ fn answer(digest: Option<Digest>) -> Note {
         round: 4,
         rules: 2,
         is_unconfirmed: true,
+        is_outvoted: false,
         digest,
     })
 }
 
-const RELEASE: &[u8] = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\x02";
+const RELEASE: &[u8] = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\x02\x01";
 
 fn greeting() -> Note {
     let release = Release {
@@ -75,6 +77,7 @@ fn greeting() -> Note {
     Note::Greeting {
         release,
         wants_reply: true,
+        is_trusted: true,
     }
 }
 

@@ -102,6 +102,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let is_needed = deadline.is_some() || self.relay_applied() > covered;
         let save = self.relaying.as_mut().and_then(|it| it.last_save.as_mut());
         let Some(save) = save.filter(|_| is_needed) else {
+            self.seal();
             return Poll::Ready(Ok(()));
         };
         if save.is_skipped {
@@ -142,10 +143,20 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             if let (Some(checkpoint), Some(agreement)) = (saved?, &mut self.links.agreement) {
                 agreement.history.advance(&checkpoint);
             }
+            self.seal();
         }
         match self.core.is_flushed() {
             true => Poll::Ready(Ok(())),
             false => Poll::Pending,
+        }
+    }
+
+    /// Records a clean stop. A node that stops during its replay has not covered the commands of its predecessor.
+    fn seal(&mut self) {
+        if let (Some(relaying), Some(agreement)) = (&self.relaying, &mut self.links.agreement)
+            && relaying.replay.is_none()
+        {
+            agreement.seal();
         }
     }
 

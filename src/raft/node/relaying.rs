@@ -120,7 +120,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     pub(super) fn relay_writes(&mut self, now: Instant, must_wait: bool, cx: &mut Context<'_>) {
         if let (Some(relaying), Some(agreement)) = (&mut self.relaying, &mut self.links.agreement) {
             relaying.is_holding = must_wait || relaying.oversight.holds_requests;
-            relaying.relay.poll_reports(now, &mut self.core, cx);
+            relaying
+                .relay
+                .poll_reports(now, (&mut self.core, &mut agreement.history), cx);
             relaying.relay.poll_agreement(&self.core, agreement, cx);
             if !relaying.is_holding {
                 (relaying.relay).note_transfers(self.links.flow.transfers(&self.core));

@@ -7,6 +7,7 @@
     expect(dead_code, reason = "only `Replicated` has a relay")
 )]
 
+use std::ops::RangeInclusive;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
@@ -43,11 +44,17 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     /// Call it after [`start_relay`](Self::start_relay). The stored checkpoint is replaced by this one.
     ///
-    /// The result turns `true` when the state has every entry that was known to be committed before the restart.
+    /// The first result turns `true` when the state has every entry that was known to be committed before the restart. If this
+    /// `executable` has crashed here, the second has the entries of that replay that need a new checkpoint.
     pub(crate) fn prepare_replay(
         &mut self,
         checkpoint: Option<Checkpoint>,
-    ) -> watch::Receiver<bool> {
+        executable: u64,
+    ) -> (watch::Receiver<bool>, Option<RangeInclusive<u64>>) {
+        let (is_accepted, mut unchecked) = (
+            checkpoint.is_none() && self.stored_checkpoint().is_some(),
+            None,
+        );
         let (saved, is_needed) = (&self.saved_commit, self.core.holds(&self.saved_commit));
         self.core.restore_commit(saved);
         let (is_done, done) = watch::channel(!is_needed);
@@ -58,8 +65,18 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             // A restart must not let a state that differs serve until the next comparison.
             agreement.history = History {
                 checkpoint,
-                standing: saved.history.standing,
+                ..saved.history
             };
+            let covered = checked_at.max(self.core.snapshot().map_or(0, |it| it.position.index));
+            if (saved.history.executable, saved.history.standing) == (executable, Standing::Trusted)
+            {
+                unchecked = Some(covered + 1..=self.core.commit());
+            } else if self.core.last().index > covered
+                && self.core.state().voters().len() > 1
+                && !is_accepted
+            {
+                agreement.history.replay_unchecked(executable);
+            }
             relaying.replay = Some(Replay {
                 target: self.core.commit(),
                 checked_at,
@@ -67,13 +84,14 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             });
         }
         self.follow_verdict();
-        done
+        (done, unchecked)
     }
 
     pub(super) fn history(&self) -> &History {
         const NONE: &History = &History {
             checkpoint: None,
             standing: Standing::Trusted,
+            executable: 0,
         };
         self.links.agreement.as_ref().map_or(NONE, |it| &it.history)
     }
@@ -97,10 +115,11 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Makes the next replay end before the command at which the state machine has failed. The node would otherwise stop again
     /// at once, and no backup could be taken.
     pub(super) fn exclude_failed_command(&mut self, cx: &mut Context<'_>) {
-        let Some(relaying) = &mut self.relaying else {
+        let (Some(relaying), Some(agreement)) = (&mut self.relaying, &mut self.links.agreement)
+        else {
             return;
         };
-        relaying.relay.poll_reports(now(), &mut self.core, cx);
+        (relaying.relay).poll_reports(now(), (&mut self.core, &mut agreement.history), cx);
         let index = relaying.relay.applied().min(self.core.durable());
         // Another release has got as far as the checkpoint, and will get there again.
         if self.is_replay_checked()
@@ -129,7 +148,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         });
         next.history = History {
             checkpoint: newest.flatten().cloned(),
-            standing: history.standing,
+            standing: history.standing.stored(),
+            executable: history.executable,
         };
         (next != *saved).then_some(next)
     }
@@ -138,7 +158,11 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         match self.commit_due {
             Some(at) if at <= now => self.save_commit(),
             Some(_) => {}
-            None => self.commit_due = self.commit_to_save().map(|_| now + SAVE_DELAY),
+            None => match self.commit_to_save() {
+                // A crash must not lose the executable or a checkpoint, which rarely change.
+                Some(next) if next.history != self.saved_commit.history => self.save_commit(),
+                next => self.commit_due = next.map(|_| now + SAVE_DELAY),
+            },
         }
     }
 

@@ -9,7 +9,6 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 
 use super::{Raft, relaying};
-use crate::agreement::Standing;
 use crate::diagnostics::store_watch::Awaited;
 use crate::raft::error::ClientError;
 use crate::raft::feed::FeedError;
@@ -38,7 +37,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Tells the election if this node has become able or unable to do a leader's work.
     fn update_fitness(&mut self, now: Instant, are_jobs_fit: bool) {
         let can_apply =
-            !self.watchdog.hangs() && self.pending.foreign_state.is_none() && !self.is_outvoted();
+            !self.watchdog.hangs() && self.pending.foreign_state.is_none() && self.may_serve();
         if let Some(command) = self.fitness.update(can_apply && are_jobs_fit) {
             // Only a stopped node returns an error, and it does not lead.
             let _ = self.core.command(now, command);
@@ -221,11 +220,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.applied.poll_wakes(cx);
         self.pending.answer(&mut self.core, &self.applied);
         self.relay_reads(now, cx);
-        let is_unready = self.relaying.as_ref().is_some_and(|it| {
-            !it.relay.has_caught_up() || self.history().standing >= Standing::Unconfirmed
-        });
+        let is_unready = self
+            .relaying
+            .as_ref()
+            .is_some_and(|it| !it.relay.has_caught_up() || !self.history().standing.is_confirmed());
         (self.core).set_condition(is_unready || self.watchdog.is_behind(), wants.dead_jobs);
-        let ready_term = match self.is_refusing() || self.is_outvoted() || self.has_drained() {
+        let ready_term = match self.is_refusing() || !self.may_serve() || self.has_drained() {
             true => 0,
             false => self.pending.ready_term.unwrap_or(u64::MAX),
         };

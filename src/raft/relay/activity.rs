@@ -15,6 +15,8 @@ const MAX_LATENESS: Duration = Duration::from_secs(1);
 /// How long a node stays ready without a leader or without progress. An ordinary failover takes less than half as long.
 const MAX_OUTAGE: Duration = Duration::from_secs(4);
 
+pub(crate) const UNCONFIRMED: &str = "this node has started with an empty log, or with another release after a crash, and no majority has confirmed its state yet";
+
 /// The oldest read that a node has not completed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lag {
@@ -60,6 +62,8 @@ pub(crate) struct Activity {
     pub(crate) has_left: bool,
     /// A majority has another state, so this one must answer no request.
     pub(crate) is_outvoted: bool,
+    /// No member has confirmed this node's state since its start, or vouched for its executable. Requests wait for that.
+    pub(crate) is_unconfirmed: bool,
     /// The node votes from its present disk, and that fact would survive the loss of any other node.
     pub(crate) is_voter: bool,
     /// The node is listed as a voter, but with another disk, so the leader ignores its requests.
@@ -153,6 +157,8 @@ impl Activity {
             "this node has a new disk, and can only rejoin once a majority of the voters is up to date without it: check the other voters"
         } else if awaited.is_some() && self.has_remote_leader {
             "this node has fallen behind its leader: its link to the leader is slow or broken, or its disk is too slow"
+        } else if self.is_unconfirmed && (self.has_remote_leader || self.is_leader) {
+            UNCONFIRMED
         } else {
             return None;
         };

@@ -16,8 +16,24 @@ const FIELD: &str = "accept_mismatch";
 const NONDETERMINISM: &str = "`apply` is not deterministic, as when it reads the clock or a setting, or sums floats in the order of a hash map";
 
 impl<I: Id + Send + Sync + 'static> Machine<I> {
-    /// Fails if the entry at `applied` is that of the checkpoint, and the state is another one. It can leave the state locked.
+    /// Checks the state after the entry at `applied`, and begins a checkpoint if a replay needs one. It can leave the state locked.
     pub(super) async fn check_replay(&mut self, applied: u64) -> Result<(), String> {
+        self.reach_checkpoint(applied).await?;
+        let unchecked = self.unchecked.take_if(|it| *it.end() <= applied);
+        if unchecked.is_some_and(|it| it.contains(&self.last_command)) {
+            let (effort, stored) = (self.digests.effort(false), self.stored.acquire().await);
+            let capture = digests::capture(stored.position.index, &*stored.state, effort);
+            self.checkpoint = Some(Box::pin(async {
+                let made = capture.finish().await.result.map(Arc::new);
+                made.inspect_err(|it| tracing::warn!("the next replay cannot be checked: {it}"))
+                    .ok()
+            }));
+        }
+        Ok(())
+    }
+
+    /// Fails if the entry at `applied` is that of the checkpoint, and the state is another one.
+    async fn reach_checkpoint(&mut self, applied: u64) -> Result<(), String> {
         let due = self.check.take_if(|it| it.checkpoint.index <= applied);
         // Without a replayed command, only an edit of the types could have changed the digest.
         let Some(check) = due.filter(|_| self.last_command > 0) else {

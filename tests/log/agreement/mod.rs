@@ -74,10 +74,22 @@ impl Run {
         }
     }
 
+    /// As after a clean stop, the replay counts as checked.
     fn restart(&mut self, id: u64, build: Build, has_new_disk: bool) {
+        self.hosts
+            .borrow_mut()
+            .get_mut(&id)
+            .unwrap()
+            .history
+            .executable = 0;
+        self.crash_and_restart(id, build, has_new_disk);
+    }
+
+    fn crash_and_restart(&mut self, id: u64, build: Build, has_new_disk: bool) {
         self.cluster.crash(&id).unwrap();
         self.accepted.retain(|it| it.0 != id);
         let mut host = self.hosts.borrow()[&id].clone();
+        host.history.standing = host.history.standing.stored();
         if has_new_disk {
             self.cluster.wipe(&id).unwrap();
             host.history = History::default();
@@ -103,6 +115,17 @@ impl Run {
             .run_until(ms(millis), is_done)
             .unwrap()
             .is_some()
+    }
+
+    /// Runs until the nodes have these standings. Meanwhile, no changed state may be served, and node 1 must not be outvoted.
+    fn expect_standings(&mut self, expected: [Standing; 3]) {
+        let is_done = |world: &World<Node>| {
+            assert!(world.running().all(|it| !it.1.serves_changed_state()));
+            assert_ne!(world.node(&1).unwrap().standing(), Standing::Outvoted);
+            world.running().map(|it| it.1.standing()).eq(expected)
+        };
+        let reached = self.cluster.run_until(ms(120_000), is_done).unwrap();
+        assert!(reached.is_some(), "{:?}", self.standings());
     }
 
     /// All nodes become ready, and each accepted write reaches them all, unless a release cannot decode it.
@@ -213,16 +236,55 @@ fn one_new_disk_with_a_changed_apply_is_outvoted_and_outvotes_nobody() {
     }
 }
 
-/// A node with the acknowledged state must never be outvoted by nodes that were never confirmed. Once that holds, this test fails.
+const ONLY_FIRST: [Standing; 3] = [Standing::Trusted, Standing::Outvoted, Standing::Outvoted];
+
 #[test]
-fn known_fault_two_new_nodes_outvote_the_only_confirmed_one() {
-    let mut run = Run::new(0, &[Build::Current, Build::Changed, Build::Changed], 1);
-    run.write(1, 1, false);
-    let grow = Input::Command(Command::SetNodes(vec![1, 2, 3]));
-    run.cluster.ask(&1, grow).unwrap();
-    run.cluster.run(ms(20_000)).unwrap();
-    assert_eq!(
-        run.standings(),
-        [Standing::Outvoted, Standing::Trusted, Standing::Trusted]
-    );
+fn two_new_nodes_with_a_changed_apply_serve_nothing_and_outvote_nobody() {
+    for seed in seeds(4) {
+        let (_repeat, rng) = (Repeat::new(Some(seed)), &mut StdRng::seed_from_u64(seed));
+        let mut run = Run::new(seed, &[Build::Current, Build::Changed, Build::Changed], 1);
+        run.write(1, 1, false);
+        run.cluster.set_conditions(hostile(rng));
+        let grow = Input::Command(Command::SetNodes(vec![1, 2, 3]));
+        run.cluster.ask(&1, grow).unwrap();
+        run.expect_standings(ONLY_FIRST);
+    }
+}
+
+#[test]
+fn after_crashes_other_executables_wait_for_the_member_that_can_confirm_them() {
+    for seed in seeds(4) {
+        let _repeat = Repeat::new(Some(seed));
+        for (build, expected) in [
+            (Build::Changed, ONLY_FIRST),
+            (Build::Rebuilt, [Standing::Trusted; 3]),
+        ] {
+            let mut run = Run::new(seed, &[Build::Current; 3], 3);
+            run.write(1, 1, false);
+            run.settle();
+            // A loss could hide node 1 for a whole round, and then nobody can confirm the others.
+            run.cluster
+                .set_conditions(Conditions::good().duplication(100).late(100, ms(30)));
+            for id in [2, 3] {
+                run.crash_and_restart(id, build, false);
+            }
+            assert_eq!(run.standings()[1..], [Standing::Unchecked; 2]);
+            run.expect_standings(expected);
+        }
+    }
+}
+
+#[test]
+fn a_new_release_starts_after_a_crash_of_all_nodes() {
+    for seed in seeds(4) {
+        let (_repeat, rng) = (Repeat::new(Some(seed)), &mut StdRng::seed_from_u64(seed));
+        let mut run = Run::new(seed, &[Build::Current; 3], 3);
+        run.write(1, 1, false);
+        run.settle();
+        run.cluster.set_conditions(hostile(rng));
+        for id in 1..=3 {
+            run.crash_and_restart(id, Build::Rebuilt, false);
+        }
+        run.expect_standings([Standing::Trusted; 3]);
+    }
 }

@@ -126,6 +126,7 @@ impl Node {
         };
         let mut agreement = Agreement::typed(boot.now, &log.raft().cluster(), release);
         agreement.history = history;
+        agreement.history.replay_unchecked(release.executable);
         links.agreement = Some(Box::new(agreement));
         Ok(Self {
             id: *boot.id,
@@ -148,6 +149,12 @@ impl Node {
 
     pub(super) fn standing(&self) -> Standing {
         self.links.agreement.as_ref().unwrap().history.standing
+    }
+
+    pub(super) fn serves_changed_state(&self) -> bool {
+        self.state().is_changed
+            && !self.state().serials.is_empty()
+            && self.links.agreement.as_ref().unwrap().may_serve()
     }
 
     /// Removes the announcements that a node of protocol 1 neither makes nor reads.
@@ -175,6 +182,7 @@ impl Node {
         }
         let machine = Machine {
             applied,
+            is_checked: true,
             compares: true,
             digest: self.digest.as_ref(),
             ..Machine::default()

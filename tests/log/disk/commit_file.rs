@@ -35,7 +35,6 @@ fn only_a_damaged_commit_file_causes_a_warning_and_the_next_value_repairs_it() {
     let (folder, (log, _guard)) = (NodeFolder::new(), listen(Level::WARN));
     assert_eq!(Store::open(&folder).log.recovered().commit, None);
     assert_eq!(log.count(WARNING), 0);
-    // The writer does not truncate a file that is too long.
     fs::write(folder.join("commit"), [7; 100]).unwrap();
     Store::open(&folder).log.save_commit(commit_at(1));
     assert_eq!(
@@ -91,5 +90,19 @@ fn the_samples_with_a_checkpoint_are_read_whole_and_written_unchanged() {
         assert_eq!(commit.position, LogPosition::new(7, 1_000));
         Store::open(&new).log.save_commit(commit);
         assert_sample(name, &fs::read(new.join("commit")).unwrap());
+    }
+}
+
+#[test]
+fn a_damaged_digest_causes_a_warning_and_leaves_the_index() {
+    let (folder, (log, _guard)) = (NodeFolder::new(), listen(Level::WARN));
+    drop(Store::open(&folder));
+    let mut bytes = sample("store/commit_with_fields.hex");
+    for (flip, warnings) in [(0, 0), (1, 1)] {
+        bytes[40] ^= flip;
+        fs::write(folder.join("commit"), &bytes).unwrap();
+        let commit = Store::open(&folder).log.recovered().commit.unwrap();
+        assert_eq!(commit.position, LogPosition::new(7, 1_000));
+        assert_eq!(log.count("so this replay is not checked"), warnings);
     }
 }

@@ -132,17 +132,20 @@ fn notes() -> [Note; 6] {
             round,
             subject,
             verdict,
+            is_unconfirmable: false,
         }),
         Note::Answer(Answer {
             term,
             round,
             rules,
             is_unconfirmed: true,
+            is_outvoted: false,
             digest,
         }),
         Note::Greeting {
             release,
             wants_reply: true,
+            is_trusted: false,
         },
         Note::Farewell {},
         Note::Samples {

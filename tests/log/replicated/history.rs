@@ -9,6 +9,7 @@ mod new_disks;
 mod passes;
 mod snapshots;
 mod stops;
+mod unconfirmed;
 mod verdicts;
 mod ways_out;
 
@@ -33,14 +34,16 @@ use crate::node::{Group, Troubled, config};
 
 /// A release that rejects the orders below `MIN`, under all of its rules.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Orders<const MIN: u64, const RULES: u32 = 1> {
+struct Orders<const MIN: u64, const RULES: u32 = 1, const IS_REBUILT: bool = false> {
     amounts: Vec<u64>,
 }
 
 type Lenient = Orders<0>;
 type Strict = Orders<10>;
 
-impl<const MIN: u64, const RULES: u32> StateMachine for Orders<MIN, RULES> {
+impl<const MIN: u64, const RULES: u32, const IS_REBUILT: bool> StateMachine
+    for Orders<MIN, RULES, IS_REBUILT>
+{
     type Command = u64;
     type Answer = ();
     const RULES: u32 = RULES;
@@ -50,7 +53,7 @@ impl<const MIN: u64, const RULES: u32> StateMachine for Orders<MIN, RULES> {
     }
 }
 
-impl<const MIN: u64, const RULES: u32> Orders<MIN, RULES> {
+impl<const MIN: u64, const RULES: u32, const IS_REBUILT: bool> Orders<MIN, RULES, IS_REBUILT> {
     fn count(&self) -> usize {
         self.amounts.len()
     }

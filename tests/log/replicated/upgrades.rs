@@ -21,7 +21,7 @@ pub(super) struct NewBank {
     notes: Vec<String>,
     #[serde(default = "usual_limit")]
     limit: u64,
-    accounts: BTreeMap<String, u64>,
+    pub(super) accounts: BTreeMap<String, u64>,
 }
 
 fn usual_limit() -> u64 {

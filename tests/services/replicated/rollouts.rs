@@ -1,12 +1,12 @@
 //! The course of a run with rollouts: good and bad releases, kept and new disks, canaries, and digests that fail.
 //!
 //! The operator restarts one node at a time, goes on when it is ready, and otherwise rolls it back. Meanwhile the job runs, and callers
-//! use the ready nodes, which must serve every request. A good release must become ready, and no ready node may have a wrong state.
+//! use the ready nodes, which must serve every request. A good release must become ready, and no node may serve a wrong state.
 
 use std::rc::Rc;
 
 use futures::FutureExt;
-use futures::future::{join, join_all};
+use futures::future::{OptionFuture, join, join_all};
 use streamraft::Command;
 use streamraft::replicated::RequestError;
 use tokio::time::{Instant, sleep, timeout};
@@ -43,9 +43,11 @@ pub(super) async fn run(world: Rc<World>) {
         for _ in 0..STEPS {
             check_service(&world).await;
             let (id, is_bad) = (world.any_node(), world.chance(350));
+            let do_digests_fail = world.chance(350);
+            let failing = do_digests_fail.then(|| fail_digests(&world, is_bad.then_some(id)));
             join(
-                step(&world, id, is_bad),
-                fail_digests(&world, is_bad.then_some(id)),
+                step(&world, id, is_bad, do_digests_fail),
+                OptionFuture::from(failing),
             )
             .await;
         }
@@ -81,15 +83,15 @@ async fn call_ready_nodes(world: &World) {
     }
 }
 
-async fn step(world: &Rc<World>, id: u64, is_bad: bool) {
+async fn step(world: &Rc<World>, id: u64, is_bad: bool, do_digests_fail: bool) {
     let before = world.process(id);
     let mut release = world.pick(&[Release::Old, Release::New, Release::New]);
     if is_bad {
         REWRITTEN.set(before.handle.read(|it| it.count).await.unwrap());
         release = before.release;
     }
-    // After a crash, the newest commands are replayed unchecked, which is a known limit.
-    take_down(world, id, !is_bad).await;
+    // If digests fail, no member can confirm a replay after a crash, which is a known limit.
+    take_down(world, id, !(is_bad && do_digests_fail)).await;
     if is_bad {
         world.expects_errors.set(true);
         deploy_bad(world, id).await;
@@ -142,6 +144,11 @@ async fn deploy_bad(world: &Rc<World>, id: u64) {
             world.count(Event::BadReleaseExited);
             return sleep(ms(100)).await;
         }
+        let served = process.handle.read_stale(|it| it.surcharge).now_or_never();
+        assert!(
+            !matches!(served, Some(Ok(1..))),
+            "node {id} serves a bad release's state"
+        );
         if process.handle.is_ready() {
             let surcharge = process.handle.read_stale(|it| it.surcharge).await;
             assert_eq!(surcharge, Ok(0), "node {id} is ready with a bad release");
@@ -155,17 +162,15 @@ async fn deploy_bad(world: &Rc<World>, id: u64) {
     sleep(ms(100)).await;
 }
 
-/// Sometimes lets the digests of random nodes fail. The node that gets a bad release is `spared`, because that release would go unchecked.
+/// Lets the digests of random nodes fail. The node that gets a bad release is `spared`, because that release would go unchecked.
 async fn fail_digests(world: &World, spared: Option<u64>) {
-    if world.chance(350) {
-        let ids = (1..=world.size).filter(|id| Some(*id) != spared && world.chance(700));
-        FAILING.set(ids.collect());
-        FAILING.with_borrow(|ids| tracing::info!(?ids, "rollout: digests fail"));
-        let before = FAILURES.get();
-        sleep(ms(MAX_FAILING - world.up_to(5_000))).await;
-        FAILING.take();
-        (before..FAILURES.get()).for_each(|_| world.count(Event::DigestFailed));
-    }
+    let ids = (1..=world.size).filter(|id| Some(*id) != spared && world.chance(700));
+    FAILING.set(ids.collect());
+    FAILING.with_borrow(|ids| tracing::info!(?ids, "rollout: digests fail"));
+    let before = FAILURES.get();
+    sleep(ms(MAX_FAILING - world.up_to(5_000))).await;
+    FAILING.take();
+    (before..FAILURES.get()).for_each(|_| world.count(Event::DigestFailed));
 }
 
 /// Checks that all nodes are ready, that the job works, and that the new command is refused while a node does not know it.

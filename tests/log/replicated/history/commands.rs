@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use streamraft::raft::{LogStore, SavedCommit};
 use streamraft::replicated::StateMachine;
 
 use super::{crash, stop};
@@ -44,14 +45,15 @@ impl<C: Command> StateMachine for Seen<C> {
     }
 }
 
-/// How the release with the commands `R` replays a command of `W`, after a crash that leaves no digest.
+/// How the release with the commands `R` replays a command of `W`, if nothing checks that replay.
 async fn replay<W: Command, R: Command>(first: W, command: W) -> Result<String, String> {
     let (mut group, [_, id, _], [handle, ..]) = three::<Seen<W>>(short_log()).await;
     for command in [first, command] {
         group.until(handle.write(command)).await.unwrap();
         group.run(ms(300)).await;
     }
-    let store = crash(&mut group, id);
+    let mut store = crash(&mut group, id);
+    store.save_commit(SavedCommit::default());
     let new = restart::<Seen<R>>(&mut group, id, store);
     let seen = group
         .until(new.read(|it| it.commands.clone().unwrap().concat()))

@@ -13,14 +13,18 @@ use crate::node::{Group, Troubled, config};
 use crate::replicated::{restart, short_log, start, three};
 
 /// Each disk needs another `seed`, or it could get the id of the previous one.
-fn new_disk<T: StateMachine>(group: &mut Group, id: u64, seed: u64) -> ReplicatedHandle<T> {
+pub(super) fn new_disk<T: StateMachine>(
+    group: &mut Group,
+    id: u64,
+    seed: u64,
+) -> ReplicatedHandle<T> {
     let node = Raft::new(config(id, 3).seed(seed), short_log(), Troubled::default()).unwrap();
     group.nodes.insert(id, node);
     start(group, id)
 }
 
 /// Whether the node is ready at any time within these seconds.
-async fn becomes_ready<T: StateMachine>(
+pub(super) async fn becomes_ready<T: StateMachine>(
     group: &mut Group,
     node: &ReplicatedHandle<T>,
     seconds: u64,

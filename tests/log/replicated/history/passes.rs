@@ -191,7 +191,8 @@ async fn a_snapshot_and_a_comparison_that_are_due_together_share_one_pass() {
         CAPTURES.set(0);
         tokio::spawn(applying);
         group.run(ms(1)).await;
-        assert_eq!(CAPTURES.get(), 1);
+        // A digest that differs is repeated at once.
+        assert_eq!(CAPTURES.get(), 1 + usize::from(amount == BULK));
         assert!(group.nodes[&3].log().snapshot().is_some());
         group.run(ms(4_000)).await;
         // Only a digest that differs is repeated.

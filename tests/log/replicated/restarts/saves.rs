@@ -63,8 +63,9 @@ async fn the_stored_commit_index_never_passes_the_flushed_entries() {
         group.until(bank.write(last)).await.unwrap();
         group.run(ms(300)).await;
         group.nodes.clear();
-        let bank = restart::<Bank>(&mut group, id, Troubled::after_crash(&trouble).shared());
-        assert_eq!(group.until(bank.read_stale(Bank::total)).await, Ok(1));
+        let bank = restart::<NewBank>(&mut group, id, Troubled::after_crash(&trouble).shared());
+        let total = bank.read_stale(|it| it.accounts.values().sum::<u64>());
+        assert_eq!(group.until(total).await, Ok(1));
     }
 }
 

@@ -3,7 +3,7 @@
 #   kubectl create job --from=cronjob/bank-backup bank-backup-now
 #
 # Each backup replaces the previous one, so copy the file elsewhere, or snapshot its volume, to keep older states. Alert on failed jobs: the
-# command also fails if the cluster has lost data that the file still has.
+# command also fails if the cluster has lost data that the file still has. restore.yaml restores the file.
 apiVersion: v1
 kind: PersistentVolumeClaim # Choose a storage class that does not fail together with the volumes of the pods.
 metadata:

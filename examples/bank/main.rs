@@ -12,6 +12,8 @@
 //!
 //! For three nodes, use an empty data directory and set `BANK_PEERS=a=127.0.0.1:7001,b=127.0.0.1:7002,c=127.0.0.1:7003`. Then start each
 //! node with its own `BANK_ID` and its own `HTTP` address, such as `BANK_ID=b HTTP=127.0.0.1:8082`.
+//!
+//! With the arguments `restore FILE`, it restores a backup into an empty data directory, and exits.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -127,6 +129,13 @@ fn respond(result: Result<Result<u64, String>, RequestError>) -> Response {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init();
+    match Vec::from_iter(std::env::args().skip(1)).as_slice() {
+        [] => {}
+        [command, file] if command == "restore" => {
+            return Ok(Replicated::<Bank>::restore_from_env("BANK", file).await?);
+        }
+        _ => return Err("usage: bank [restore FILE]".into()),
+    }
     let replica = Replicated::<Bank>::from_env("BANK")?;
     let (bank, node) = (replica.handle(), replica.replica_handle());
     let routes = Router::new()

@@ -78,14 +78,17 @@ impl Stored {
 
     /// Begins a snapshot that can be finished without the state. Its error is only the cause, without the words of [`unstorable`].
     ///
-    /// `inspect` gets the encoded state before it is checked.
+    /// It has these `sessions`. `inspect` gets the encoded state before it is checked, and returns whether it is still needed.
     pub(super) fn capture(
         &self,
-        inspect: impl FnOnce(&Specimen) + Send + 'static,
+        sessions: &Sessions,
+        inspect: impl FnOnce(&Specimen) -> bool + Send + 'static,
     ) -> Capture<Bytes> {
-        let (sessions, of) = (self.sessions.encode(), self.state.state_type());
+        let (sessions, of) = (sessions.encode(), self.state.state_type());
         Capture::new(&*self.state, Specimen::storable, move |state| {
-            inspect(&state);
+            if !inspect(&state) {
+                return Err("nobody waits for it".to_owned());
+            }
             Ok(join(&sessions, state.finish(of.decoder, of.id)?))
         })
     }

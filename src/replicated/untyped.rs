@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::{self, Either};
-use tokio::sync::{OwnedRwLockReadGuard, oneshot, watch};
+use tokio::sync::{OwnedRwLockReadGuard, Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::encoder::Encoder;
@@ -62,6 +62,8 @@ pub(super) struct Shared {
     pub(super) clearance: Arc<AtomicBool>,
     /// Holds the active rules, and changes with the state.
     pub(super) changed: watch::Receiver<u32>,
+    /// Each backup is an encoded copy of the state, so they take turns.
+    pub(super) backups: Arc<Semaphore>,
     pub(super) max_command: usize,
     /// The last entry of the snapshot that the node had at its start, or 0. `None`: its log was empty.
     pub(super) restored_index: Option<u64>,

@@ -228,6 +228,23 @@ def backup(it: Bank) -> None:
     assert 0 < indices[0] < indices[1], indices
 
 
+def restore(it: Bank) -> None:
+    """All volumes are replaced, so the writes after the backup are lost. The restored cluster then backs up to the same file."""
+    since = time.time()
+    backup(it)
+    it.kubectl("scale statefulset bank --replicas=0")
+    wait_until(lambda: not it.pods())
+    it.ledger.at_risk = (since, time.time())
+    it.set_volumes_aside(names(0, it.replicas))
+    it.kubectl("wait pvc/data-bank-0 --for=delete --timeout=300s")
+    it.kubectl("apply -f -", (EXAMPLES / "bank/restore.yaml").read_text())
+    it.kubectl("wait job/bank-restore --for=condition=complete --timeout=300s")
+    it.kubectl("delete job bank-restore")
+    it.kubectl(f"scale statefulset bank --replicas={it.replicas}")
+    it.wait_for_pods()
+    backup(it)
+
+
 def kill(it: Bank) -> None:
     victim = it.leader()
     send_sigkill(victim)
@@ -273,10 +290,10 @@ def recover(it: Bank) -> None:
 
 
 STEPS: dict[str, Callable[[Bank], None]] = {
-    it.__name__: it for it in (start, grow, update, evict, backup, kill, volume, five, three, one, recover)
+    it.__name__: it for it in (start, grow, update, evict, backup, restore, kill, volume, five, three, one, recover)
 }
 # The first list starts from the unchanged manifest. The last `kill` hits the survivor, so the replacements must elect a leader.
-ALL = ["start,backup,evict,kill,one", "grow,update,kill,volume,five,three,recover,kill"]
+ALL = ["start,backup,restore,evict,kill,one", "grow,update,kill,volume,five,three,recover,kill"]
 
 
 def measure(it: Bank, step: str) -> list[str]:

@@ -27,6 +27,7 @@ mod zone;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use settings::Settings;
 use streamraft::ReplicaError;
@@ -54,9 +55,23 @@ async fn execute(command: &str, settings: &Settings) -> Result<u8, Failure> {
     }
 }
 
+/// Why standard output lacks a line, if it does.
+static LOST_OUTPUT: OnceLock<io::Error> = OnceLock::new();
+
 /// Prints a line. Unlike `println!`, this does not panic if the reader has gone, as in `streamraft status | head -n 1`.
 fn print(line: impl std::fmt::Display) {
-    let _ = writeln!(io::stdout(), "{line}");
+    if let Err(error) = writeln!(io::stdout(), "{line}") {
+        LOST_OUTPUT.get_or_init(|| error);
+    }
+}
+
+/// A script must not take partial output for a success. Like other programs, this one is silent about a reader that has gone.
+fn check_output(code: u8) -> Result<u8, Failure> {
+    match LOST_OUTPUT.get().filter(|_| code == 0) {
+        Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(FAILED),
+        Some(error) => Err(format!("cannot write to standard output: {error}").into()),
+        None => Ok(code),
+    }
 }
 
 /// Exits as `clap` does, unless its error quotes a word that can hold a password.
@@ -82,7 +97,7 @@ fn main() -> ExitCode {
     };
     let settings = Settings::new(arguments);
     let flush = log::init(if command == "run" { "info" } else { "warn" });
-    let result = execute(&command, &settings);
+    let result = execute(&command, &settings).and_then(check_output);
     drop(flush);
     ExitCode::from(result.unwrap_or_else(|error| {
         let (code, text) = match error.downcast_ref() {

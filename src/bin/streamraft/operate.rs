@@ -1,5 +1,6 @@
 //! `streamraft backup` and `streamraft transfer`.
 
+use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use jiff::Timestamp;
 use serde_json::json;
 use streamraft::replicated::BackupInfo;
+use streamraft::{Replica, ReplicaError};
 
 use crate::cluster::{self, plain};
 use crate::settings::Settings;
@@ -27,9 +29,27 @@ fn fail(error: impl std::fmt::Display) -> u8 {
 pub(crate) async fn backup(settings: &Settings) -> Result<u8, Failure> {
     let (arguments, is_json) = (&settings.arguments, settings.is_on("json")?);
     let file = arguments.get_one::<PathBuf>("file").ok_or("no file")?;
-    let result = match arguments.get_flag("inspect") {
-        true => BackupInfo::read(file),
-        false => fetch(settings, file).await?,
+    let is_inspection = arguments.get_flag("inspect");
+    let streams = !is_inspection && is_standard_output(file);
+    if streams && io::stdout().is_terminal() {
+        let problem =
+            "standard output is a terminal: redirect it, as in `streamraft backup - > FILE`"
+                .to_owned();
+        let name = file.display().to_string();
+        return Err(ReplicaError::Setting { name, problem }.into());
+    }
+    let result = match is_inspection {
+        true => inspect(file),
+        // Without a handler, a signal would leave the temporary file behind, and would not even end process 1 of a container.
+        false => tokio::select! {
+            biased;
+            () = Replica::stop_signal() => Err(io::Error::other("the backup was interrupted")),
+            result = fetch(settings, (!streams).then_some(file)) => result?,
+        },
+    };
+    let show = |line: &dyn std::fmt::Display| match streams {
+        true => drop(writeln!(io::stderr(), "{line}")),
+        false => print(line),
     };
     let info = match result {
         Ok(info) => info,
@@ -40,8 +60,9 @@ pub(crate) async fn backup(settings: &Settings) -> Result<u8, Failure> {
     if is_json {
         let object = json!({
             "file": file.to_string_lossy(), "service": info.service, "time": time, "index": info.index, "size": info.size,
+            "stale": info.is_stale, "rules": info.rules,
         });
-        print(format_args!("{object:#}"));
+        show(&format_args!("{object:#}"));
         return Ok(0);
     }
     let or_unknown = |it: Option<String>| it.unwrap_or_else(|| "not recorded".to_owned());
@@ -51,14 +72,61 @@ pub(crate) async fn backup(settings: &Settings) -> Result<u8, Failure> {
         ("date", or_unknown(time)),
         ("index", info.index.to_string()),
         ("size", format!("{} bytes", info.size)),
+        (
+            "stale",
+            or_unknown(
+                info.is_stale
+                    .map(|it| if it { "yes" } else { "no" }.to_owned()),
+            ),
+        ),
+        ("rules", info.rules.to_string()),
         ("checksum", "correct".to_owned()),
     ] {
-        print(format_args!("{label:<10}{}", plain(value)));
+        show(&format_args!("{label:<10}{}", plain(value)));
     }
     Ok(0)
 }
 
-async fn fetch(settings: &Settings, file: &Path) -> Result<io::Result<BackupInfo>, Failure> {
+/// Whether the backup shares its file with the summary. That is so for `-`, and on Unix for names such as `/dev/stdout`.
+fn is_standard_output(file: &Path) -> bool {
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::MetadataExt;
+
+        let pipe = |it: &Path| {
+            fs::metadata(it)
+                .ok()
+                .filter(|it| !it.is_file())
+                .map(|it| (it.dev(), it.ino()))
+        };
+        if pipe(file).is_some_and(|it| Some(it) == pipe("/dev/stdout".as_ref())) {
+            return true;
+        }
+    }
+    file == Path::new("-")
+}
+
+fn inspect(file: &Path) -> io::Result<BackupInfo> {
+    let info = match fs::metadata(file) {
+        _ if file == Path::new("-") => BackupInfo::from_reader(io::stdin()),
+        Ok(it) if !it.is_file() && !it.is_dir() => {
+            File::open(file).and_then(BackupInfo::from_reader)
+        }
+        _ => return BackupInfo::read(file),
+    };
+    info.map_err(|error| {
+        io::Error::other(format!(
+            "cannot read the backup {}: {error}",
+            file.display()
+        ))
+    })
+}
+
+/// Without a `file`, the backup goes to standard output.
+async fn fetch(
+    settings: &Settings,
+    file: Option<&Path>,
+) -> Result<io::Result<BackupInfo>, Failure> {
     let (mut admin, shown) = (
         cluster::admin(settings)?,
         Arc::new(AtomicU64::new(NOTHING_SHOWN)),
@@ -76,9 +144,12 @@ async fn fetch(settings: &Settings, file: &Path) -> Result<io::Result<BackupInfo
             }
         });
     }
-    let result = match settings.arguments.get_flag("stale") {
-        true => (admin.backup_stale(file, settings.option("node").as_deref())).await,
-        false => admin.backup(file).await,
+    let node = settings.option("node");
+    let result = match (settings.arguments.get_flag("stale"), file) {
+        (true, Some(file)) => admin.backup_stale(file, node.as_deref()).await,
+        (true, None) => admin.backup_stale_to(io::stdout(), node.as_deref()).await,
+        (false, Some(file)) => admin.backup(file).await,
+        (false, None) => admin.backup_to(io::stdout()).await,
     };
     if shown.load(Relaxed) != NOTHING_SHOWN {
         let _ = writeln!(io::stderr());

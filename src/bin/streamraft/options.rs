@@ -218,18 +218,22 @@ That works without a majority, too. A node's RELEASE identifies its executable, 
 const BACKUP: &str = "\
 Examples (in the environment of the service, which has BANK_PEERS and BANK_PEERS_SECRET):
   streamraft backup /backups/bank
+  streamraft backup - | gzip > bank.gz
   streamraft backup --stale /backups/bank-outage
   streamraft backup --inspect /backups/bank
 
 The backup contains every write that had completed before the command began. It is verified, and then replaces FILE atomically. The
 command refuses to replace a file that is no backup, a backup of another service, or one with writes that the cluster may have lost.
+It follows a symbolic link, and writes to a pipe or a device. With `-`, the backup goes to standard output, and the summary to standard
+error. In a pipeline, use `set -o pipefail`, because a backup that fails has already written a part.
 
 --inspect, --stale and --node have no environment variables.
 
 Exit codes:
   0  the file is a complete backup
-  1  the backup has failed and the file is unchanged, or the inspected file is damaged
-  2  a wrong option or setting";
+  1  the backup has failed or was interrupted, or the inspected file is damaged
+  2  a wrong option or setting
+  125  the summary could not be written";
 
 const TRANSFER: &str = "\
 Examples (in the environment of the service, which has BANK_PEERS and BANK_PEERS_SECRET):
@@ -301,7 +305,7 @@ fn state_commands() -> [Command; 2] {
         switch.action(ArgAction::SetTrue)
     };
     let file = Arg::new("file").value_name("FILE").required(true);
-    let inspect = "Check the file, and print its service, date, index and size. No node is asked";
+    let inspect = "Check the file, and print its service, date, index, size and rules, and whether it is stale. No node is asked";
     let stale =
         "Take a backup without a majority. It can lack acknowledged writes, and replaces no file";
     let node = Arg::new("node")
@@ -310,7 +314,10 @@ fn state_commands() -> [Command; 2] {
         .requires("stale");
     let about = "Fetch a backup of a replicated state, or check a backup";
     let backup = subcommand("backup", about, BACKUP)
-        .arg(file.value_parser(value_parser!(PathBuf)).help("The backup"))
+        .arg(
+            file.value_parser(value_parser!(PathBuf))
+                .help("The backup, or - for standard output or input"),
+        )
         .arg(switch("inspect", inspect).conflicts_with("stale"))
         .arg(switch("stale", stale))
         .arg(

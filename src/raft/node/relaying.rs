@@ -20,7 +20,7 @@ use crate::raft::session::SessionError;
 use crate::raft::store::{LogStore, SavedCommit};
 use crate::runtime::clock::{now, seed};
 use crate::types::id::Id;
-use crate::types::message::Command;
+use crate::types::message::{Command, MessageKind};
 
 const RESTORED_ALONE: &str = "this node was restored from a backup, but its peers belong to a running cluster: stop all nodes, \
     move their logs aside and restore each of them, or move this node's log aside so that the node joins that cluster";
@@ -94,11 +94,36 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         if self.relaying.is_none() {
             return false;
         }
-        if !self.screen(from, message) {
+        if self.is_from_other_backup(from, message) || !self.screen(from, message) {
             return true;
         }
         let relaying = self.relaying.as_mut().filter(|it| !it.is_holding);
         relaying.is_some_and(|it| it.relay.receive(now, &mut self.core, from, message))
+    }
+
+    /// Ends a restored node if another founder has restored another backup. The later one would otherwise win the election, and
+    /// replace the state of all others. A founding needs every vote, so it cannot happen without this node.
+    #[inline]
+    fn is_from_other_backup(&mut self, from: &I, message: &RaftMessage<I>) -> bool {
+        if self.relaying.as_ref().is_some_and(|it| it.is_restored)
+            && let (RaftMessage::Election(message), Some(own)) = (message, self.core.snapshot())
+            && let MessageKind::PreVoteRequest { position, .. }
+            | MessageKind::VoteRequest { position, .. } = message.kind
+            && message.membership_version.number <= 1
+            && position.index > 0
+            && position != own.position
+            && self.state().voters().contains(from)
+        {
+            let [own, theirs] = [own.position, position]
+                .map(|it| format!("index {} in term {}", it.index, it.term));
+            self.fail_state_machine(format!(
+                "this node was restored from the backup with {own}, but {from:?} from the one with {theirs}, so they found no \
+                 cluster. `streamraft backup --inspect` shows the index and the date of each file. Keep both files, and choose one: \
+                 stop all nodes, move their logs aside, and restore that file on each of them"
+            ));
+            return true;
+        }
+        false
     }
 
     /// Ends a restored node that is about to join a cluster which it has not founded. It would otherwise keep the restored state, and

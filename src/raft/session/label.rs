@@ -32,8 +32,8 @@ impl Sessions {
         Some(self.get(RESERVED)?.answers.get(&1)?)
     }
 
-    /// Finds the label in [encoded](super::encoding) sessions, in constant memory and whatever their limits and rules.
-    pub(crate) fn read_label(from: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
+    /// Finds the rules and the label in [encoded](super::encoding) sessions, in constant memory and whatever their limits and rules.
+    pub(crate) fn read_label(from: &mut impl Read) -> io::Result<(u32, Option<Vec<u8>>)> {
         fn numbers<const N: usize>(from: &mut impl Read) -> io::Result<[u64; N]> {
             let mut bytes = [[0; 8]; N];
             from.read_exact(bytes.as_flattened_mut())?;
@@ -41,9 +41,12 @@ impl Sessions {
         }
         let mut version = [0];
         from.read_exact(&mut version)?;
-        if version == [WITH_RULES] {
-            numbers::<1>(from)?;
-        }
+        let [rules] = if version == [WITH_RULES] {
+            numbers(from)?
+        } else {
+            [0]
+        };
+        let rules = u32::try_from(rules).unwrap_or(u32::MAX);
         let [_, _, _, sessions] = numbers(from)?;
         for _ in 0..sessions {
             let [id, _, _, answers] = numbers(from)?;
@@ -52,12 +55,12 @@ impl Sessions {
                 let mut answer = from.by_ref().take(len);
                 if id == RESERVED && len <= MAX_LEN {
                     let mut label = Vec::new();
-                    return answer.read_to_end(&mut label).map(|_| Some(label));
+                    return answer.read_to_end(&mut label).map(|_| (rules, Some(label)));
                 }
                 io::copy(&mut answer, &mut io::sink())?;
             }
         }
-        Ok(None)
+        Ok((rules, None))
     }
 }
 
@@ -75,7 +78,7 @@ mod tests {
             for entry in log.entries().take(opened) {
                 sessions.apply(&entry, |data| data).unwrap();
             }
-            let read = |it: &Sessions| Sessions::read_label(&mut &*it.encode()).unwrap();
+            let read = |it: &Sessions| Sessions::read_label(&mut &*it.encode()).unwrap().1;
             assert_eq!((sessions.label(), read(&sessions)), (None, None));
             sessions.set_label("old".into());
             sessions.set_label("new".into());

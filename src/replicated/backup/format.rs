@@ -23,7 +23,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{BufMut, Bytes};
 
-use super::lineage::Lineage;
+use super::lineage::{Label, Lineage};
 use crate::raft::Sessions;
 use crate::replicated::stored;
 use crate::runtime::clock::date_token;
@@ -64,6 +64,11 @@ pub struct BackupInfo {
     pub index: u64,
     /// The size of the file in bytes.
     pub size: u64,
+    /// Whether it is a [stale backup](crate::replicated::ReplicatedHandle::backup_stale). `None` if the node ran 0.3 or earlier.
+    pub is_stale: Option<bool>,
+    /// The [rules](crate::guide::replicated_state#change-the-rules) that were active. A release needs at least these to restore the backup.
+    pub rules: u32,
+    pub(super) label: Label,
     pub(super) term: u64,
     pub(super) lineage: Lineage,
     /// Where the snapshot begins.
@@ -79,17 +84,25 @@ impl BackupInfo {
     /// was written by a newer release.
     pub fn read(file: impl AsRef<Path>) -> io::Result<Self> {
         let file = file.as_ref();
-        let read = || Self::verify(open(file)?);
+        let read = || Self::from_reader(open(file)?);
         read().map_err(|error| {
             let message = format!("cannot read the backup {}: {error}", file.display());
             io::Error::new(error.kind(), message)
         })
     }
 
-    pub(super) fn verify(from: impl Read) -> io::Result<Self> {
+    /// Like [`read`](Self::read), for a backup that is no regular file, such as standard input.
+    ///
+    /// # Errors
+    /// Fails like [`read`](Self::read).
+    pub fn from_reader(from: impl Read) -> io::Result<Self> {
         let checksum = Checksum::default();
         let mut from = BufReader::with_capacity(1 << 16, Summed { from, checksum });
         let mut info = Self::from_start(&mut from)?;
+        if info.start != POSITION_END && take(&mut from).map_err(truncated)? == stored::MAGIC {
+            info.label = Label::decode(info.read_sessions(&mut from)?.as_deref());
+            info.is_stale = info.label.is_stale;
+        }
         io::copy(&mut from, &mut io::sink())?;
         let checksum = from.into_inner().checksum;
         if info.start == POSITION_END {
@@ -98,32 +111,30 @@ impl BackupInfo {
         checksum.verify(&info).map(|()| info)
     }
 
-    /// Reads only the beginning of a backup. In format 1, the size remains 0.
+    /// Reads only the beginning of a backup. That lacks the rules and the label, or in format 1 the size.
     pub(super) fn from_start(mut from: impl BufRead) -> io::Result<Self> {
-        let mut read = || {
-            let mut info = Self::parse(&mut from)?;
-            if info.start == POSITION_END {
-                take::<8>(&mut from)?;
-                let label = Sessions::read_label(&mut from)?.unwrap_or_default();
-                // A cluster that 0.1.14 has restored passes the label on in its own backups. Their other index shows that it is stale.
-                let name = label.strip_prefix(&info.index.to_le_bytes());
-                info.service = name.map(|it| String::from_utf8_lossy(it).into_owned());
-            }
-            Ok(info)
-        };
-        read().map_err(|error: io::Error| match error.kind() {
-            ErrorKind::UnexpectedEof => damaged(),
-            _ => error,
-        })
+        let mut info = Self::parse(&mut from).map_err(truncated)?;
+        if info.start == POSITION_END {
+            let label = info.read_sessions(&mut from)?.unwrap_or_default();
+            // A cluster that 0.1.14 has restored passes the label on in its own backups. Their other index shows that it is stale.
+            let name = label.strip_prefix(&info.index.to_le_bytes());
+            info.service = name.map(|it| String::from_utf8_lossy(it).into_owned());
+        }
+        Ok(info)
     }
 
-    /// Parses a header of the current format. `None`: more bytes must follow.
+    /// Reads on after the snapshot's magic, takes the rules, and returns the label.
+    fn read_sessions(&mut self, from: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
+        let read = take::<8>(from).and_then(|_| Sessions::read_label(from));
+        let (rules, label) = read.map_err(truncated)?;
+        self.rules = rules;
+        Ok(label)
+    }
+
+    /// Parses the header in the first [`MAX_HEADER_LEN`] bytes. `None`: the backup is in format 1, which has none.
     pub(super) fn from_header(bytes: &[u8]) -> io::Result<Option<Self>> {
-        match Self::parse(bytes) {
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(None),
-            Ok(info) if info.start == POSITION_END => Err(damaged()),
-            parsed => parsed.map(Some),
-        }
+        let info = Self::parse(bytes).map_err(truncated)?;
+        Ok(Some(info).filter(|it| it.start != POSITION_END))
     }
 
     /// In format 1, it stops after the snapshot's magic.
@@ -142,6 +153,9 @@ impl BackupInfo {
             service: None,
             time: None,
             size: 0,
+            is_stale: None,
+            rules: 0,
+            label: Label::default(),
             lineage: Lineage::default(),
             start: POSITION_END,
         };
@@ -231,19 +245,26 @@ fn take<const N: usize>(from: &mut impl Read) -> io::Result<[u8; N]> {
     from.read_exact(&mut bytes).map(|()| bytes)
 }
 
+fn truncated(error: io::Error) -> io::Error {
+    match error.kind() {
+        ErrorKind::UnexpectedEof => damaged(),
+        _ => error,
+    }
+}
+
 pub(super) fn damaged() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "it is truncated or damaged")
 }
 
 /// The length and the checksum of the bytes so far.
 #[derive(Debug, Default)]
-pub(super) struct Checksum {
+struct Checksum {
     hasher: crc32fast::Hasher,
-    pub(super) len: u64,
+    len: u64,
 }
 
 impl Checksum {
-    pub(super) fn update(&mut self, bytes: &[u8]) {
+    fn update(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
         self.len += bytes.len() as u64;
     }
@@ -253,7 +274,7 @@ impl Checksum {
     }
 
     /// Fails unless the bytes are this whole backup.
-    pub(super) fn verify(&self, info: &BackupInfo) -> io::Result<()> {
+    fn verify(&self, info: &BackupInfo) -> io::Result<()> {
         let is_whole = self.len == info.size && self.is_valid();
         is_whole.then_some(()).ok_or_else(damaged)
     }

@@ -37,8 +37,15 @@ pub(super) struct Part {
     path: Removal,
 }
 
-#[derive(Debug)]
-struct Removal(PathBuf);
+/// The name of a part. Dropping it removes that file.
+#[derive(Clone, Debug)]
+pub(crate) struct Removal(PathBuf);
+
+impl Removal {
+    pub(super) fn new(directory: &Path) -> Self {
+        Self(directory.join(format!("{PREFIX}{:016x}{SUFFIX}", seed())))
+    }
+}
 
 impl Drop for Removal {
     fn drop(&mut self) {
@@ -47,18 +54,16 @@ impl Drop for Removal {
 }
 
 impl Part {
-    pub(super) fn create(directory: &Path) -> io::Result<Self> {
-        Self::unlocked(directory)?.lock()
+    pub(super) fn create(path: Removal) -> io::Result<Self> {
+        Self::unlocked(path)?.lock()
     }
 
-    fn unlocked(directory: &Path) -> io::Result<Self> {
-        let path = directory.join(format!("{PREFIX}{:016x}{SUFFIX}", seed()));
+    fn unlocked(path: Removal) -> io::Result<Self> {
         let mut options = File::options();
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         options.write(true).create_new(true);
-        let file = open_patiently(&path, |path| options.open(path))?;
-        let path = Removal(path);
+        let file = open_patiently(&path.0, |path| options.open(path))?;
         Ok(Self { file, path })
     }
 
@@ -226,7 +231,10 @@ mod tests {
     fn a_cleanup_removes_an_interrupted_part_and_leaves_a_running_one() {
         let folder = Folder::new();
         fs::write(folder.join("streamraft-0123456789abcdef.part"), "").unwrap();
-        let (file, running) = (folder.join("backup"), Part::create(&folder).unwrap());
+        let (file, running) = (
+            folder.join("backup"),
+            Part::create(Removal::new(&folder)).unwrap(),
+        );
         remove_abandoned(&folder);
         // The part is closed by then, and must still be locked.
         let clean_up = || {
@@ -241,12 +249,15 @@ mod tests {
     #[test]
     fn a_part_that_a_cleanup_takes_before_it_is_locked_is_given_up() {
         let folder = Folder::new();
-        let (file, removed) = (folder.join("backup"), Part::unlocked(&folder).unwrap());
+        let (file, removed) = (
+            folder.join("backup"),
+            Part::unlocked(Removal::new(&folder)).unwrap(),
+        );
         remove_abandoned(&folder);
         let replaced = removed.lock().unwrap().replace(&file, || Ok(true));
         assert_eq!(replaced.unwrap_err().kind(), ErrorKind::Interrupted);
 
-        let locked = Part::unlocked(&folder).unwrap();
+        let locked = Part::unlocked(Removal::new(&folder)).unwrap();
         let cleanup = File::open(&locked.path.0).unwrap();
         cleanup.lock_shared().unwrap();
         assert_eq!(locked.lock().unwrap_err().kind(), ErrorKind::Interrupted);

@@ -1,146 +1,207 @@
 //! [`BackupWriter`]: stores a backup as it arrives, and decides which files it may replace.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "runs on threads of its own"
+)]
 
-use std::io::{self, BufReader, ErrorKind};
+use std::fs::{self, File};
+use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use super::format::{self, Checksum, MAX_HEADER_LEN, damaged};
-use super::part::{self, Part};
+use super::format::{self, MAX_HEADER_LEN, damaged};
+use super::part::{self, Part, Removal};
 use super::{BackupInfo, Freshness, directory_of};
 use crate::store::files::sync_directory;
 
 /// How often a backup that is in memory is written, if its part keeps disappearing.
 const ATTEMPTS: u32 = 10;
 
-/// Writes a backup to a file, in constant memory. Every method blocks. The file is unchanged until [`finish`](Self::finish) succeeds.
+/// Linux follows no longer chain of symbolic links either.
+const MAX_LINKS: usize = 40;
+
+/// Writes a backup in constant memory. Every method blocks. A file is unchanged unless the whole backup is verified.
 ///
 /// | kind of an error | cause |
 /// |---|---|
 /// | `AlreadyExists` | The backup may not replace the file. |
 /// | `InvalidData` | The bytes are not a whole backup. |
 /// | `Interrupted` | The temporary file was [taken](Part::replace), so begin again. |
-#[derive(Debug)]
 pub(crate) struct BackupWriter {
+    file: PathBuf,
+    pub(crate) freshness: Freshness,
     target: Target,
-    checksum: Checksum,
-    /// The first bytes, until they make a header.
-    header: Vec<u8>,
-    accepted: Option<(BackupInfo, Part)>,
 }
 
-#[derive(Clone, Debug)]
-struct Target {
-    file: PathBuf,
-    freshness: Freshness,
+enum Target {
     /// The backup that the file held before the node was asked for its state.
-    before: Option<BackupInfo>,
+    File(Option<Box<BackupInfo>>),
+    /// It takes only one attempt, because nothing can be taken back from a pipe.
+    Stream(Mutex<Option<Box<dyn Write + Send>>>),
 }
 
 impl BackupWriter {
     /// Call it before you ask the node for its state. Otherwise a concurrent backup of that cluster would look like a loss of data.
     pub(crate) fn new(file: &Path, freshness: Freshness) -> io::Result<Self> {
-        let before = existing(file, freshness).map_err(|error| unwritten(file, &error))?;
-        Ok(Self::to(Target {
-            file: file.to_owned(),
-            freshness,
-            before,
-        }))
-    }
-
-    fn to(target: Target) -> Self {
-        Self {
-            target,
-            checksum: Checksum::default(),
-            header: Vec::new(),
-            accepted: None,
-        }
-    }
-
-    /// The backup that is being written, once its header has arrived.
-    pub(crate) fn info(&self) -> Option<&BackupInfo> {
-        self.accepted.as_ref().map(|(info, _)| info)
-    }
-
-    /// Takes the next bytes. Drop the writer after an error.
-    pub(crate) fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
-        (self.append(chunk)).map_err(|error| unwritten(&self.target.file, &error))
-    }
-
-    fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.checksum.update(chunk);
-        if self.info().is_some_and(|it| self.checksum.len > it.size) {
-            return Err(damaged());
-        }
-        if let Some((_, part)) = &mut self.accepted {
-            return part.write(chunk);
-        }
-        let earlier = self.header.len();
-        self.header.extend(chunk.iter().take(MAX_HEADER_LEN));
-        let Some(info) = BackupInfo::from_header(&self.header)? else {
-            return Ok(());
+        let open = || {
+            if fs::metadata(file).is_ok_and(|it| !it.is_file() && !it.is_dir()) {
+                return Ok(Self::stream(
+                    file,
+                    File::options().write(true).open(file)?,
+                    freshness,
+                ));
+            }
+            // A link may lead to a file that does not exist yet.
+            let follow = |link: &PathBuf| Some(directory_of(link).join(fs::read_link(link).ok()?));
+            let chain = std::iter::successors(Some(file.to_owned()), follow);
+            let file = chain.take(MAX_LINKS + 1).last().unwrap_or_default();
+            let target = Target::File(existing(&file, freshness)?.map(Box::new));
+            Ok(Self {
+                file,
+                freshness,
+                target,
+            })
         };
-        if let Some(before) = &self.target.before {
-            check_founding(&info, before)?;
-            check_order(&info, before)?;
+        open().map_err(|error| unwritten(file, &error))
+    }
+
+    pub(crate) fn stream(
+        name: &Path,
+        to: impl Write + Send + 'static,
+        freshness: Freshness,
+    ) -> Self {
+        let (file, target) = (
+            name.to_owned(),
+            Target::Stream(Mutex::new(Some(Box::new(to)))),
+        );
+        Self {
+            file,
+            freshness,
+            target,
         }
-        let mut part = Part::create(directory_of(&self.target.file))?;
-        self.header.truncate(earlier);
-        part.write(&self.header)?;
-        part.write(chunk)?;
-        self.accepted = Some((info, part));
-        Ok(())
     }
 
-    /// Verifies the backup, and replaces the file atomically and durably. Returns what the file then holds, which can be a later backup
+    pub(crate) fn file(&self) -> &Path {
+        &self.file
+    }
+
+    /// Whether another attempt can follow one that has failed.
+    pub(crate) fn can_retry(&self) -> bool {
+        !matches!(&self.target, Target::Stream(to) if to.lock().is_ok_and(|it| it.is_none()))
+    }
+
+    /// The name for the temporary file of one attempt.
+    pub(crate) fn name_part(&self) -> Removal {
+        Removal::new(directory_of(&self.file))
+    }
+
+    /// Copies and verifies a backup. A file is replaced atomically and durably. Returns what it then holds, which can be a later backup
     /// of the same cluster that has finished first.
-    pub(crate) fn finish(mut self) -> io::Result<BackupInfo> {
-        (self.replace()).map_err(|error| unwritten(&self.target.file, &error))
+    pub(crate) fn write(&self, mut from: impl Read, part: Removal) -> io::Result<BackupInfo> {
+        let write = || {
+            let mut start = Vec::new();
+            (&mut from)
+                .take(MAX_HEADER_LEN as u64)
+                .read_to_end(&mut start)?;
+            let header = BackupInfo::from_header(&start)?.ok_or_else(damaged)?;
+            let from = start.chain(from).take(header.size.saturating_add(1));
+            match &self.target {
+                Target::File(before) => self.replace(from, (&header, before.as_deref()), part),
+                Target::Stream(to) => {
+                    let to = to.lock().unwrap_or_else(PoisonError::into_inner).take();
+                    let mut to = to.ok_or(ErrorKind::BrokenPipe)?;
+                    let info = BackupInfo::from_reader(Tee(from, |it: &[u8]| to.write_all(it)))?;
+                    to.flush().map(|()| info)
+                }
+            }
+        };
+        write().map_err(|error| unwritten(&self.file, &error))
     }
 
-    fn replace(&mut self) -> io::Result<BackupInfo> {
-        let (mut info, part) = self.accepted.take().ok_or_else(damaged)?;
-        self.checksum.verify(&info)?;
-        let (file, freshness) = (&self.target.file, self.target.freshness);
+    fn replace(
+        &self,
+        from: impl Read,
+        (header, before): (&BackupInfo, Option<&BackupInfo>),
+        part: Removal,
+    ) -> io::Result<BackupInfo> {
+        let (file, directory) = (&self.file, directory_of(&self.file));
+        if let Some(before) = before {
+            check_founding(header, before)?;
+            check_order(header, before)?;
+        }
+        // This backup needs their room. But an abandoned part may hold newer data than a stale backup.
+        if self.freshness == Freshness::Confirmed {
+            part::remove_abandoned(directory);
+        }
+        let mut part = Part::create(part)?;
+        // Readers repeat a call that fails with `Interrupted`, so that error must bypass them.
+        let mut written = Ok(());
+        let info = BackupInfo::from_reader(Tee(from, |it: &[u8]| {
+            written = part.write(it);
+            written.as_ref().copied().map_err(|_| damaged())
+        }));
+        let mut info = written.and(info)?;
         // The file may have been created or replaced meanwhile.
         part.replace(file, || {
-            let Some(found) = existing(file, freshness)? else {
+            let Some(found) = existing(file, self.freshness)? else {
                 return Ok(true);
             };
             check_founding(&info, &found)?;
             match check_order(&info, &found) {
                 Err(_) if info.lineage.cluster_id == found.lineage.cluster_id => {
-                    info = found;
+                    info = BackupInfo::from_reader(format::open(file)?)?;
                     Ok(false)
                 }
                 checked => checked.map(|()| true),
             }
         })?;
-        sync_directory(directory_of(file))?;
-        // An abandoned part may hold newer data than a stale backup.
-        if freshness == Freshness::Confirmed {
-            part::remove_abandoned(directory_of(file));
+        match sync_directory(directory) {
+            // A shared directory may allow this process to write files, but not to list them.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                tracing::warn!(
+                    ?file,
+                    "the directory cannot be synced, so a loss of power can still undo this backup: {error}"
+                );
+                Ok(info)
+            }
+            synced => synced.map(|()| info),
         }
-        Ok(info)
     }
 
-    /// Writes and finishes a backup that is in memory.
-    pub(super) fn store(self, pieces: &[Bytes]) -> io::Result<BackupInfo> {
+    /// Writes a backup that is in memory.
+    pub(super) fn store(
+        &self,
+        [header, snapshot, checksum]: &[Bytes; 3],
+    ) -> io::Result<BackupInfo> {
         let attempt = || {
-            let mut writer = Self::to(self.target.clone());
-            pieces.iter().try_for_each(|it| writer.write(it))?;
-            writer.finish()
+            self.write(
+                header.chain(&**snapshot).chain(&**checksum),
+                self.name_part(),
+            )
         };
         for _ in 1..ATTEMPTS {
             match attempt() {
                 Err(error) if error.kind() == ErrorKind::Interrupted => tracing::info!(
-                    file = ?self.target.file,
+                    file = ?self.file,
                     "the temporary file of a backup was removed: writing it again"
                 ),
                 result => return result,
             }
         }
         attempt()
+    }
+}
+
+/// Passes everything that is read to a function.
+struct Tee<R, F>(R, F);
+
+impl<R: Read, F: FnMut(&[u8]) -> io::Result<()>> Read for Tee<R, F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.0.read(buffer)?;
+        self.1(buffer.get(..len).unwrap_or_default()).map(|()| len)
     }
 }
 
@@ -191,6 +252,13 @@ fn check_founding(new: &BackupInfo, old: &BackupInfo) -> io::Result<()> {
 }
 
 fn check_order(new: &BackupInfo, old: &BackupInfo) -> io::Result<()> {
+    if old.index > 0 && new.has_branched_before(old) {
+        return Err(refusal(format!(
+            "the file holds a later backup, up to entry {}, with entries that this cluster lacks because it was restored from \
+             another backup: move the file aside, or restore it",
+            old.index
+        )));
+    }
     // A cluster that was restored, or recovered, has higher terms than the one that it has replaced.
     if old.index <= new.index && old.term <= new.term {
         return Ok(());

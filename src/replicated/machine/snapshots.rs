@@ -193,7 +193,10 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
         inspect: impl FnOnce(&Specimen) + Send + 'static,
     ) {
         let (began, index, client) = (now(), stored.position.index, self.client.clone());
-        let capture = stored.capture(inspect);
+        let capture = stored.capture(&stored.sessions, |it| {
+            inspect(it);
+            true
+        });
         let task = async move {
             let Finished { len, result } = capture.finish().await;
             let len = result.as_ref().map_or(len, Bytes::len);

@@ -2,6 +2,8 @@
 
 mod sample;
 mod transfers;
+mod turns;
+mod unconfirmed;
 
 use std::fs;
 use std::future::pending;

@@ -84,13 +84,15 @@ async fn restored_and_imported_clusters_replace_earlier_backups_but_no_later_one
     assert_refused(&second, &file, "a later backup").await;
     second.bank.backup(&tuesday).await.unwrap();
     fill(&second, 10).await;
+    assert_refused(&second, &file, "restored from another backup").await;
+    fs::remove_file(&file).unwrap();
     second.bank.backup(&file).await.unwrap();
     fill(&first, 30).await;
     assert_refused(&first, &file, "a later backup").await;
     let third = restored(&alone(&newer), &file).await;
     third.bank.backup(&monday).await.unwrap();
 
-    // Staging gets a new copy every night.
+    // Staging gets a new copy every night, which lacks the entries of the previous one.
     for source in [&tuesday, &file] {
         let folder = Folder::new();
         let config = ReplicaConfig::new("staging", [""; 0], &*folder);
@@ -98,7 +100,12 @@ async fn restored_and_imported_clusters_replace_earlier_backups_but_no_later_one
         import.await.unwrap();
         let copy = Running::start(&config);
         fill(&copy, 1).await;
-        copy.bank.backup(old.join("staging")).await.unwrap();
+        match old.join("staging") {
+            file if file.exists() => {
+                assert_refused(&copy, &file, "restored from another backup").await
+            }
+            file => copy.bank.backup(file).await.unwrap(),
+        }
         copy.stop().await;
     }
     stop_all([first, second, third]).await;
@@ -199,7 +206,12 @@ async fn a_backup_of_any_format_is_described_and_checked() {
     let began = SystemTime::now() - Duration::from_secs(1);
     fill(&node, 1).await;
     node.bank.backup(&file).await.unwrap();
+    node.bank.backup_stale(folder.join("stale")).await.unwrap();
     node.stop().await;
+    for (name, is_stale) in [("backup", false), ("stale", true)] {
+        let info = BackupInfo::read(folder.join(name)).unwrap();
+        assert_eq!((info.is_stale, info.rules), (Some(is_stale), 1));
+    }
     let time = BackupInfo::read(&file).unwrap().time.unwrap();
     assert!((began..=SystemTime::now()).contains(&time));
 
@@ -215,6 +227,7 @@ async fn a_backup_of_any_format_is_described_and_checked() {
             (info.service.as_deref(), info.time.is_some(), info.size),
             (service, has_time, whole.len() as u64)
         );
+        assert_eq!((info.is_stale, info.rules), (None, 1));
         assert_eq!(info.index.to_le_bytes(), whole[16..24]);
         for at in 0..whole.len() {
             let mut altered = whole.clone();

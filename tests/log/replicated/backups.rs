@@ -5,11 +5,11 @@ use std::path::Path;
 
 use streamraft::ReplicaConfig;
 use streamraft::raft::{LogLimits, Raft};
-use streamraft::replicated::{Replicated, RequestError};
+use streamraft::replicated::{BackupInfo, Replicated, RequestError};
 use support::folder::Folder;
 use support::sample::{assert_sample, sample};
 
-use super::nodes::{Running, alone, cluster, stop_all};
+use super::nodes::{PATIENCE, Running, alone, cluster, stop_all};
 use super::{Bank, Command, deposit, pad, short_log, start, three};
 use crate::ms;
 use crate::node::{Group, config};
@@ -84,6 +84,62 @@ async fn a_node_that_was_restored_alone_does_not_join_a_running_cluster() {
 }
 
 #[tokio::test]
+async fn nodes_that_have_restored_different_backups_found_no_cluster_but_empty_ones_follow() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    let [other, folder] = [Folder::new(), Folder::new()];
+    let (files, source) = (
+        ["before", "after"].map(|it| other.join(it)),
+        Running::start(&alone(&other)),
+    );
+    for file in &files {
+        source.bank.write(deposit(5)).await.unwrap();
+        source.bank.backup(file).await.unwrap();
+    }
+    let (configs, _ports) = cluster(&folder);
+    for (config, file) in configs.iter().zip([0, 0, 1]) {
+        Replicated::<Bank>::restore(config.clone(), &files[file])
+            .await
+            .unwrap();
+    }
+    let mut nodes = Vec::from(configs.each_ref().map(Running::start));
+    let ended = futures::future::select_all(nodes.iter_mut().map(|it| &mut it.task));
+    let (error, at, _) = tokio::time::timeout(PATIENCE, ended).await.unwrap();
+    let error = error.unwrap().unwrap_err().to_string();
+    for file in &files {
+        let index = BackupInfo::read(file).unwrap().index;
+        assert!(error.contains(&format!("index {index} ")), "{error}");
+    }
+    nodes.remove(at);
+    for node in nodes {
+        assert!(!node.bank.is_caught_up());
+        node.task.abort();
+    }
+
+    let folder = Folder::new();
+    let (configs, _ports) = cluster(&folder);
+    Replicated::<Bank>::restore(configs[0].clone(), &files[0])
+        .await
+        .unwrap();
+    let nodes = configs.each_ref().map(Running::start);
+    assert_eq!(nodes[2].bank.read(Bank::total).await, Ok(5));
+    stop_all(nodes.into_iter().chain([source])).await;
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn a_restore_refuses_an_endless_file_by_its_first_bytes() {
+    let error = Replicated::<Bank>::restore(alone(&Folder::new()), "/dev/zero").await;
+    assert!(
+        error
+            .unwrap_err()
+            .to_string()
+            .contains("it is not a backup")
+    );
+}
+
+#[tokio::test]
 async fn a_restore_overwrites_no_log_and_takes_no_damaged_file() {
     if !support::program::in_own_process(256) {
         return;
@@ -126,7 +182,7 @@ async fn a_restore_overwrites_no_log_and_takes_no_damaged_file() {
 }
 
 #[tokio::test]
-async fn only_a_successful_backup_removes_parts_and_only_abandoned_ones() {
+async fn only_a_confirmed_backup_that_may_write_removes_parts_and_only_abandoned_ones() {
     if !support::program::in_own_process(256) {
         return;
     }

@@ -70,6 +70,75 @@ fn find_lagging_node(service: &Service, slow: &str) {
     service.await_status("leading", |it| member(it, slow)["lag"] == 0);
 }
 
+#[test]
+fn a_backup_that_is_streamed_through_gzip_under_load_restores() {
+    let (mut service, _) = Service::founded();
+    let (before, after) = under_load(&service, |count| {
+        let before = count();
+        let line = "{ $S backup - --wait 120s 2>summary; echo $? >code; } | gzip >bank.gz";
+        assert_eq!(service.shell.expect(&service.in_pod(line), 0, ""), "");
+        let then = count();
+        until(|| count() > then + 1);
+        (before, then + 1)
+    });
+    let shell = &service.shell;
+    assert!(shell.read("code") == "0\n" && shell.read("summary").contains("checksum  correct"));
+    let inspect = "gunzip <bank.gz | tee bank | $S backup --inspect -";
+    shell.expect(inspect, 0, "stale     no\nrules     1\n");
+    shell.expect(
+        "head -c 500000 bank | $S backup --inspect -",
+        1,
+        "truncated",
+    );
+    assert!(!shell.folder.join("-").exists());
+    for id in IDS {
+        service.lose_disk(id);
+    }
+    for id in IDS {
+        service.start(id, &[("RESTORE", "bank")]);
+    }
+    service.await_status("leading", |_| true);
+    assert!((before..=after).contains(&count_notes(&service)));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn only_complete_output_is_a_success_and_a_signal_leaves_no_part() {
+    let (service, _) = Service::founded();
+    under_load(&service, |_| ());
+    let expect = |line: &str, code, text| service.shell.expect(&service.in_pod(line), code, text);
+    service.eventually(
+        &service.in_pod("$S status --json >/dev/full"),
+        125,
+        "cannot write to standard output",
+    );
+    expect("$S backup - --wait 120s >/dev/full", 1, "No space left");
+    expect(
+        "$S backup /dev/stdout --wait 120s 2>/dev/null | $S backup --inspect /dev/stdin",
+        0,
+        "correct",
+    );
+    expect(
+        "mkfifo pipe; cat pipe >copy & $S backup pipe --wait 120s && wait && test -p pipe",
+        0,
+        "correct",
+    );
+    expect("$S backup --inspect copy", 0, "correct");
+    // On a fast machine, the backup can finish before the signal arrives.
+    let interrupt = "mkdir out; $S backup out/bank --wait 120s & p=$!; until ls out | grep -q .; do :; done; kill -TERM $p; wait $p";
+    let (code, output) = service.shell.run(&service.in_pod(interrupt));
+    let files = Vec::from_iter(
+        fs::read_dir(service.shell.folder.join("out"))
+            .unwrap()
+            .flatten(),
+    );
+    assert!(files.iter().all(|it| it.file_name() == "bank"), "{files:?}");
+    assert!(
+        code == 0 || code == 1 && output.contains("interrupted"),
+        "{code}: {output}"
+    );
+}
+
 fn back_up_and_restore(service: &mut Service) {
     let (before, output, after) = under_load(service, |count| {
         let before = count();

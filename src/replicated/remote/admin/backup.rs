@@ -3,10 +3,12 @@
 //! The response to [`Request::Backup`] holds an [`Announcement`]. The bytes of the file follow it, outside any frame.
 
 use std::cmp::Reverse;
-use std::io;
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
@@ -26,6 +28,9 @@ use crate::transport::ClientSocket;
 /// The bytes go to the thread that writes the file in chunks of this size, and this many chunks can wait for it.
 const CHUNK_LEN: u64 = 256 << 10;
 const MAX_CHUNKS: usize = 8;
+
+/// Follows "the backup" in an error, in place of a file's name.
+const OUTPUT: &str = "to its output";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Announcement {
@@ -61,13 +66,28 @@ impl Admin {
     /// [`ReplicatedHandle::backup`](crate::replicated::ReplicatedHandle::backup).
     ///
     /// It prefers a follower, so that the leader keeps serving while the state is encoded, and tries the next node if one fails. It
-    /// needs a few megabytes of memory, whatever the size of the state. A node holds one such backup in memory at a time.
+    /// needs a few megabytes of memory, whatever the size of the state. A node works on one backup at a time. If all nodes are busy, this
+    /// call keeps trying until its [timeout](Self::with_timeout). Dropping the future removes the temporary file.
     ///
     /// # Errors
     /// Fails if the cluster has no leader, if the state cannot be stored, or if the file cannot be written or may not be replaced. An
     /// existing file is then unchanged.
     pub async fn backup(&self, file: impl AsRef<Path>) -> io::Result<BackupInfo> {
-        let (file, deadline) = (file.as_ref(), Instant::now() + self.timeout());
+        self.fetch_confirmed(open(file.as_ref(), Freshness::Confirmed).await?)
+            .await
+    }
+
+    /// Like [`backup`](Self::backup), but writes the bytes to `output`, on a thread of its own.
+    ///
+    /// # Errors
+    /// Fails like [`backup`](Self::backup), but tries no other node once it has begun to write. Discard the output after an error.
+    pub async fn backup_to(&self, output: impl Write + Send + 'static) -> io::Result<BackupInfo> {
+        let writer = BackupWriter::stream(OUTPUT.as_ref(), output, Freshness::Confirmed);
+        self.fetch_confirmed(Arc::new(writer)).await
+    }
+
+    async fn fetch_confirmed(&self, writer: Arc<BackupWriter>) -> io::Result<BackupInfo> {
+        let (deadline, mut logged) = (Instant::now() + self.timeout(), BTreeSet::new());
         loop {
             let is_best =
                 |it: &Report| it.unready.is_none() && it.leader.is_some() && !it.is_leader();
@@ -82,7 +102,7 @@ impl Admin {
                     Ok(it) => (2, !it.is_leader()),
                 });
                 let nodes = of_cluster(&answers);
-                match self.fetch_any(nodes, file, Freshness::Confirmed).await {
+                match self.fetch_any(nodes, &writer, &mut logged).await {
                     Ok(info) => return Ok(info),
                     Err(Failure::Final(error)) => return Err(error),
                     Err(Failure::OfNode(cause)) => cause,
@@ -102,10 +122,32 @@ impl Admin {
     /// [`ReplicatedHandle::backup_stale`](crate::replicated::ReplicatedHandle::backup_stale).
     ///
     /// # Errors
-    /// Fails if that node has no state, if the state cannot be stored, or if the file cannot be written or already has content.
+    /// Fails if that node has no state or is busy with another backup, if the state cannot be stored, or if the file cannot be written or already has content.
     pub async fn backup_stale(
         &self,
         file: impl AsRef<Path>,
+        node: Option<&str>,
+    ) -> io::Result<BackupInfo> {
+        self.fetch_stale(open(file.as_ref(), Freshness::Stale).await?, node)
+            .await
+    }
+
+    /// Like [`backup_stale`](Self::backup_stale), but writes the bytes to `output`, on a thread of its own.
+    ///
+    /// # Errors
+    /// Fails like [`backup_stale`](Self::backup_stale). Discard the output after an error.
+    pub async fn backup_stale_to(
+        &self,
+        output: impl Write + Send + 'static,
+        node: Option<&str>,
+    ) -> io::Result<BackupInfo> {
+        let writer = BackupWriter::stream(OUTPUT.as_ref(), output, Freshness::Stale);
+        self.fetch_stale(Arc::new(writer), node).await
+    }
+
+    async fn fetch_stale(
+        &self,
+        writer: Arc<BackupWriter>,
         node: Option<&str>,
     ) -> io::Result<BackupInfo> {
         let link = match node.map(tidy) {
@@ -116,7 +158,7 @@ impl Admin {
             }
             None => self.most_recent().await.map_err(io::Error::other)?,
         };
-        let fetched = self.fetch(link, file.as_ref(), Freshness::Stale).await;
+        let fetched = self.fetch(link, &writer).await;
         fetched.map_err(|failure| match failure {
             Failure::OfNode(cause) => {
                 io::Error::other(format!("cannot fetch a backup: {link}: {cause}"))
@@ -145,15 +187,23 @@ impl Admin {
     async fn fetch_any(
         &self,
         nodes: Vec<&Link>,
-        file: &Path,
-        freshness: Freshness,
+        writer: &Arc<BackupWriter>,
+        logged: &mut BTreeSet<String>,
     ) -> Result<BackupInfo, Failure> {
         let mut causes = Vec::new();
         for link in nodes {
-            match self.fetch(link, file, freshness).await {
-                Err(Failure::OfNode(cause)) => {
-                    tracing::warn!("the backup from {link} has failed: {cause:?}");
+            match self.fetch(link, writer).await {
+                Err(Failure::OfNode(cause)) if writer.can_retry() => {
                     causes.push(format!("{link}: {cause}"));
+                    if logged.insert(format!("{link}: {cause}")) {
+                        tracing::warn!("the backup from {link} has failed: {cause:?}");
+                    }
+                }
+                Err(Failure::OfNode(cause)) => {
+                    return Err(io::Error::other(format!(
+                        "the backup is incomplete: {link}: {cause}"
+                    ))
+                    .into());
                 }
                 result => return result,
             }
@@ -161,17 +211,8 @@ impl Admin {
         Err(Failure::OfNode(causes.join("; ")))
     }
 
-    async fn fetch(
-        &self,
-        link: &Link,
-        file: &Path,
-        freshness: Freshness,
-    ) -> Result<BackupInfo, Failure> {
-        // The file is read first. Otherwise a concurrent backup of this cluster would look like a loss of data.
-        let path = file.to_owned();
-        let writer = blocking::run("state-backup", move || BackupWriter::new(&path, freshness))?;
-        let mut writer = writer.await.map_err(io::Error::other)??;
-        let is_stale = freshness == Freshness::Stale;
+    async fn fetch(&self, link: &Link, writer: &Arc<BackupWriter>) -> Result<BackupInfo, Failure> {
+        let is_stale = writer.freshness == Freshness::Stale;
         let request = Request::Backup { is_stale };
         let asked = link.ask(&self.service, &request, self.max_silence()).await;
         let (content, mut socket) = asked.map_err(|error| match error {
@@ -181,17 +222,15 @@ impl Admin {
         let announced = postcard::from_bytes::<Announcement>(&content);
         let announced = announced.map_err(|_| Failure::OfNode(UNREADABLE.to_owned()))?;
 
-        let (chunks, mut arrived) = mpsc::channel::<Vec<u8>>(MAX_CHUNKS);
-        let mut missing = announced.len;
-        let written = blocking::run("state-backup", move || {
-            while missing > 0 {
-                let chunk = arrived.blocking_recv();
-                let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
-                writer.write(&chunk)?;
-                missing = missing.saturating_sub(chunk.len() as u64);
-            }
-            writer.finish()
-        })?;
+        let (chunks, arrived) = mpsc::channel(MAX_CHUNKS);
+        let (from, to, part) = (
+            Arrivals(arrived, Bytes::new()),
+            Arc::clone(writer),
+            writer.name_part(),
+        );
+        // If this future is dropped, the process may exit before the thread can remove the temporary file.
+        let _removal = part.clone();
+        let written = blocking::run("state-backup", move || to.write(from, part))?;
         let received = self.receive(&mut socket, announced.len, chunks).await;
         drop(socket);
         // The temporary file is gone when the writer has ended.
@@ -203,7 +242,7 @@ impl Admin {
         })?;
         if is_stale {
             let warning = stale_warning(info.index, announced.later_entries);
-            tracing::warn!(node = %link, ?file, "{warning}");
+            tracing::warn!(node = %link, file = ?writer.file(), "{warning}");
         }
         Ok(info)
     }
@@ -213,7 +252,7 @@ impl Admin {
         &self,
         socket: &mut ClientSocket,
         len: u64,
-        chunks: mpsc::Sender<Vec<u8>>,
+        chunks: mpsc::Sender<Bytes>,
     ) -> io::Result<()> {
         let mut received = 0;
         while received < len
@@ -228,13 +267,31 @@ impl Admin {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
             }
-            place.send(chunk);
+            place.send(chunk.into());
             received += size;
             if let Some(progress) = &self.progress {
                 progress(received, len);
             }
         }
         Ok(())
+    }
+}
+
+async fn open(file: &Path, freshness: Freshness) -> io::Result<Arc<BackupWriter>> {
+    let path = file.to_owned();
+    let writer = blocking::run("state-backup", move || BackupWriter::new(&path, freshness))?;
+    writer.await.map_err(io::Error::other)?.map(Arc::new)
+}
+
+/// The chunks that have arrived, and the unread part of the oldest one. Reading it blocks.
+struct Arrivals(mpsc::Receiver<Bytes>, Bytes);
+
+impl Read for Arrivals {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.1.is_empty() {
+            self.1 = self.0.blocking_recv().unwrap_or_default();
+        }
+        (&mut self.1).reader().read(buffer)
     }
 }
 

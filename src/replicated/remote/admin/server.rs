@@ -2,6 +2,7 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use futures_util::future::{Either, select};
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use tokio::io::AsyncReadExt;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use super::backup::Announcement;
@@ -53,7 +54,6 @@ impl OperatorServer {
             control,
             id,
             leadership,
-            backups: Semaphore::new(1),
         };
         let unstarted = Some((node, sockets));
         Self {
@@ -84,12 +84,10 @@ struct Node {
     control: ControlHandle,
     id: NodeId,
     leadership: Leadership,
-    /// Each backup is an encoded copy of the state, so they take turns.
-    backups: Semaphore,
 }
 
 /// The content of a response, and the backup that follows it.
-type Reply<'a> = (Bytes, Option<(Backup, SemaphorePermit<'a>)>);
+type Reply = (Bytes, Option<Backup>);
 
 impl Node {
     async fn serve_all(self, mut sockets: mpsc::Receiver<ClientSocket>) {
@@ -128,19 +126,25 @@ impl Node {
         })?;
         let mut patience = Patience::new(SEND_TIMEOUT, None);
         send(&mut socket, &response, &mut patience).await?;
-        if let Some((backup, _turn)) = backup {
-            for piece in &backup.pieces {
-                let sent = send(&mut socket, piece, &mut patience).await;
-                sent.inspect_err(|error| {
-                    tracing::warn!("an operator has not received all of its backup: {error}");
-                })?;
-            }
+        if let Some(backup) = backup {
+            let sent = async {
+                let [header, snapshot, checksum] = backup.pieces.clone();
+                for piece in [header, snapshot] {
+                    send(&mut socket, &piece, &mut patience).await?;
+                }
+                // The operator's next backup must not find this node busy with this one.
+                drop(backup);
+                send(&mut socket, &checksum, &mut patience).await
+            };
+            sent.await.inspect_err(|error| {
+                tracing::warn!("an operator has not received all of its backup: {error}");
+            })?;
             tracing::info!("sent a backup to an operator");
         }
         Ok(())
     }
 
-    async fn respond(&self, request: Option<Request>) -> Result<Reply<'_>, RequestError> {
+    async fn respond(&self, request: Option<Request>) -> Result<Reply, RequestError> {
         let content = match request {
             Some(Request::Status) => encode(&self.control.report().await?),
             Some(Request::Transfer { to }) => encode(&self.control.transfer(to).await?),
@@ -152,19 +156,25 @@ impl Node {
         Ok((content?, None))
     }
 
-    async fn back_up(&self, is_stale: bool) -> Result<Reply<'_>, RequestError> {
-        let turn = self.backups.acquire().await;
-        let turn = turn.map_err(|_| RequestError::Stopped)?;
+    async fn back_up(&self, is_stale: bool) -> Result<Reply, RequestError> {
+        let busy = || RequestError::Unavailable("the node is busy with another backup".to_owned());
+        let turn = Arc::clone(&self.handle.shared.backups).try_acquire_owned();
         let freshness = match is_stale {
             true => Freshness::Stale,
-            false => Freshness::Confirmed,
+            false => self
+                .handle
+                .check_confirmed()
+                .map(|()| Freshness::Confirmed)?,
         };
-        let backup = self.handle.encode_backup(freshness).await?;
+        let backup = self
+            .handle
+            .encode_backup(freshness, turn.map_err(|_| busy())?)
+            .await?;
         let announcement = Announcement {
             len: backup.pieces.iter().map(|it| it.len() as u64).sum(),
             later_entries: backup.later_entries,
         };
-        Ok((encode(&announcement)?, Some((backup, turn))))
+        Ok((encode(&announcement)?, Some(backup)))
     }
 }
 

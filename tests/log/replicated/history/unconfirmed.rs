@@ -229,8 +229,9 @@ async fn a_comparison_ends_when_all_have_answered_however_long_the_timeouts_are(
     order(&mut group, &orders).await;
     let id = if group.leader() == Some(3) { 2 } else { 3 };
     let node = boot(&mut group, id, 100);
-    let t0 = tokio::time::Instant::now(); let mut last = String::new();
-    while !node.is_ready() { group.run(ms(20)).await; let now = format!("{:?} {:?} {:?} {}", group.leader(), group.nodes[&id].state().voters(), group.nodes[&id].state().learners(), node.is_caught_up()); if now != last { eprintln!("DBG {:?} {now}", t0.elapsed()); last = now; } }
-    eprintln!("DBG ready {:?}", t0.elapsed());
+    // The leader takes its time to replace a voter whose disk is lost.
+    while !node.is_caught_up() {
+        group.run(ms(20)).await;
+    }
     assert!(becomes_ready(&mut group, &node, 2).await);
 }

@@ -25,6 +25,11 @@ async fn a_burst_of_writes_stores_the_commit_index_once_without_waiting_for_a_he
         .insert(1, Raft::new(config, LogLimits::default(), store).unwrap());
     let bank = start::<Bank>(&mut group, 1);
     group.until(bank.caught_up()).await.unwrap();
+    // The executable is stored at once.
+    assert_eq!(
+        std::mem::take(&mut trouble.borrow_mut().commit_saved_at).len(),
+        1
+    );
     let began = Instant::now();
     for _ in 0..3 {
         group.until(bank.write(deposit(1))).await.unwrap();

@@ -66,19 +66,14 @@ pub(crate) async fn backup(settings: &Settings) -> Result<u8, Failure> {
         return Ok(0);
     }
     let or_unknown = |it: Option<String>| it.unwrap_or_else(|| "not recorded".to_owned());
+    let stale = (info.is_stale).map(|it| if it { "yes" } else { "no" }.to_owned());
     for (label, value) in [
         ("file", file.display().to_string()),
         ("service", or_unknown(info.service)),
         ("date", or_unknown(time)),
         ("index", info.index.to_string()),
         ("size", format!("{} bytes", info.size)),
-        (
-            "stale",
-            or_unknown(
-                info.is_stale
-                    .map(|it| if it { "yes" } else { "no" }.to_owned()),
-            ),
-        ),
+        ("stale", or_unknown(stale)),
         ("rules", info.rules.to_string()),
         ("checksum", "correct".to_owned()),
     ] {
@@ -93,13 +88,8 @@ fn is_standard_output(file: &Path) -> bool {
     {
         use std::os::unix::fs::MetadataExt;
 
-        let pipe = |it: &Path| {
-            fs::metadata(it)
-                .ok()
-                .filter(|it| !it.is_file())
-                .map(|it| (it.dev(), it.ino()))
-        };
-        if pipe(file).is_some_and(|it| Some(it) == pipe("/dev/stdout".as_ref())) {
+        let id = |it: &Path| fs::metadata(it).ok().map(|it| (it.dev(), it.ino()));
+        if id(file).is_some_and(|it| Some(it) == id("/dev/stdout".as_ref())) {
             return true;
         }
     }
@@ -107,19 +97,11 @@ fn is_standard_output(file: &Path) -> bool {
 }
 
 fn inspect(file: &Path) -> io::Result<BackupInfo> {
-    let info = match fs::metadata(file) {
+    match fs::metadata(file) {
         _ if file == Path::new("-") => BackupInfo::from_reader(io::stdin()),
-        Ok(it) if !it.is_file() && !it.is_dir() => {
-            File::open(file).and_then(BackupInfo::from_reader)
-        }
-        _ => return BackupInfo::read(file),
-    };
-    info.map_err(|error| {
-        io::Error::other(format!(
-            "cannot read the backup {}: {error}",
-            file.display()
-        ))
-    })
+        Ok(it) if !it.is_file() && !it.is_dir() => BackupInfo::from_reader(File::open(file)?),
+        _ => BackupInfo::read(file),
+    }
 }
 
 /// Without a `file`, the backup goes to standard output.

@@ -109,7 +109,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             && let (RaftMessage::Election(message), Some(own)) = (message, self.core.snapshot())
             && let MessageKind::PreVoteRequest { position, .. }
             | MessageKind::VoteRequest { position, .. } = message.kind
-            && message.membership_version.number <= 1
+            && message.cluster_id == 0
             && position.index > 0
             && position != own.position
             && self.state().voters().contains(from)

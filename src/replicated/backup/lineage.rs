@@ -20,7 +20,7 @@ const LABEL_PREFIX: [u8; 8] = u64::MAX.to_le_bytes();
 /// After more restores than this, a label forgets the first ones. It must fit the limit of earlier releases.
 const MAX_ANCESTORS: usize = 48;
 
-/// What a snapshot says about its origin. Numbers are little-endian, and 0.3 reads and writes only the first two rows.
+/// The origin of a snapshot. Numbers are little-endian, and 0.3 reads and writes only the first two rows.
 ///
 /// | bytes | meaning |
 /// |---|---|

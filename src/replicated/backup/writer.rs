@@ -8,7 +8,7 @@
 use std::fs::{self, File};
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, Once};
 
 use bytes::Bytes;
 
@@ -31,66 +31,50 @@ const MAX_LINKS: usize = 40;
 /// | `InvalidData` | The bytes are not a whole backup. |
 /// | `Interrupted` | The temporary file was [taken](Part::replace), so begin again. |
 pub(crate) struct BackupWriter {
-    file: PathBuf,
+    pub(crate) file: PathBuf,
     pub(crate) freshness: Freshness,
-    target: Target,
+    /// The backup that the file held before the node was asked for its state.
+    before: Option<BackupInfo>,
+    cleanup: Once,
+    /// Replaces the file. Only one attempt gets it, because nothing can be taken back from a pipe.
+    output: Option<Mutex<Option<Output>>>,
 }
 
-enum Target {
-    /// The backup that the file held before the node was asked for its state.
-    File(Option<Box<BackupInfo>>),
-    /// It takes only one attempt, because nothing can be taken back from a pipe.
-    Stream(Mutex<Option<Box<dyn Write + Send>>>),
-}
+type Output = Box<dyn Write + Send>;
 
 impl BackupWriter {
     /// Call it before you ask the node for its state. Otherwise a concurrent backup of that cluster would look like a loss of data.
     pub(crate) fn new(file: &Path, freshness: Freshness) -> io::Result<Self> {
         let open = || {
             if fs::metadata(file).is_ok_and(|it| !it.is_file() && !it.is_dir()) {
-                return Ok(Self::stream(
-                    file,
-                    File::options().write(true).open(file)?,
-                    freshness,
-                ));
+                let pipe = File::options().write(true).open(file)?;
+                return Ok(Self::to(file, freshness, Some(Box::new(pipe))));
             }
             // A link may lead to a file that does not exist yet.
             let follow = |link: &PathBuf| Some(directory_of(link).join(fs::read_link(link).ok()?));
             let chain = std::iter::successors(Some(file.to_owned()), follow);
             let file = chain.take(MAX_LINKS + 1).last().unwrap_or_default();
-            let target = Target::File(existing(&file, freshness)?.map(Box::new));
-            Ok(Self {
-                file,
-                freshness,
-                target,
-            })
+            let mut writer = Self::to(&file, freshness, None);
+            writer.before = existing(&file, freshness)?;
+            Ok(writer)
         };
         open().map_err(|error| unwritten(file, &error))
     }
 
-    pub(crate) fn stream(
-        name: &Path,
-        to: impl Write + Send + 'static,
-        freshness: Freshness,
-    ) -> Self {
-        let (file, target) = (
-            name.to_owned(),
-            Target::Stream(Mutex::new(Some(Box::new(to)))),
-        );
+    /// With an `output`, the `file` is only its name in errors.
+    pub(crate) fn to(file: &Path, freshness: Freshness, output: Option<Output>) -> Self {
         Self {
-            file,
+            file: file.to_owned(),
             freshness,
-            target,
+            before: None,
+            cleanup: Once::new(),
+            output: output.map(|it| Mutex::new(Some(it))),
         }
-    }
-
-    pub(crate) fn file(&self) -> &Path {
-        &self.file
     }
 
     /// Whether another attempt can follow one that has failed.
     pub(crate) fn can_retry(&self) -> bool {
-        !matches!(&self.target, Target::Stream(to) if to.lock().is_ok_and(|it| it.is_none()))
+        (self.output.iter()).all(|it| it.lock().is_ok_and(|it| it.is_some()))
     }
 
     /// The name for the temporary file of one attempt.
@@ -108,33 +92,28 @@ impl BackupWriter {
                 .read_to_end(&mut start)?;
             let header = BackupInfo::from_header(&start)?.ok_or_else(damaged)?;
             let from = start.chain(from).take(header.size.saturating_add(1));
-            match &self.target {
-                Target::File(before) => self.replace(from, (&header, before.as_deref()), part),
-                Target::Stream(to) => {
-                    let to = to.lock().unwrap_or_else(PoisonError::into_inner).take();
-                    let mut to = to.ok_or(ErrorKind::BrokenPipe)?;
-                    let info = BackupInfo::from_reader(Tee(from, |it: &[u8]| to.write_all(it)))?;
-                    to.flush().map(|()| info)
-                }
-            }
+            let Some(output) = &self.output else {
+                return self.replace(&header, from, part);
+            };
+            let to = output.lock().ok().and_then(|mut it| it.take());
+            let mut to = to.ok_or(ErrorKind::BrokenPipe)?;
+            let info = BackupInfo::from_reader(Tee(from, |it: &[u8]| to.write_all(it)))?;
+            to.flush().map(|()| info)
         };
         write().map_err(|error| unwritten(&self.file, &error))
     }
 
-    fn replace(
-        &self,
-        from: impl Read,
-        (header, before): (&BackupInfo, Option<&BackupInfo>),
-        part: Removal,
-    ) -> io::Result<BackupInfo> {
+    fn replace(&self, head: &BackupInfo, from: impl Read, part: Removal) -> io::Result<BackupInfo> {
         let (file, directory) = (&self.file, directory_of(&self.file));
-        if let Some(before) = before {
-            check_founding(header, before)?;
-            check_order(header, before)?;
+        // The header does not tell whether the cluster was restored, so only the check at the end finds that.
+        if let Some(before) = &self.before {
+            check_founding(head, before)?;
+            check_order(head, before)?;
         }
-        // This backup needs their room. But an abandoned part may hold newer data than a stale backup.
+        // This backup needs their room, but an abandoned part may hold newer data than a stale backup. Without shared locks, two
+        // backups that cleaned up at each attempt could keep taking each other's parts.
         if self.freshness == Freshness::Confirmed {
-            part::remove_abandoned(directory);
+            self.cleanup.call_once(|| part::remove_abandoned(directory));
         }
         let mut part = Part::create(part)?;
         // Readers repeat a call that fails with `Interrupted`, so that error must bypass them.
@@ -172,16 +151,9 @@ impl BackupWriter {
     }
 
     /// Writes a backup that is in memory.
-    pub(super) fn store(
-        &self,
-        [header, snapshot, checksum]: &[Bytes; 3],
-    ) -> io::Result<BackupInfo> {
-        let attempt = || {
-            self.write(
-                header.chain(&**snapshot).chain(&**checksum),
-                self.name_part(),
-            )
-        };
+    pub(super) fn store(&self, pieces: &[Bytes; 3]) -> io::Result<BackupInfo> {
+        let [header, snapshot, checksum] = pieces.each_ref().map(|it| &it[..]);
+        let attempt = || self.write(header.chain(snapshot).chain(checksum), self.name_part());
         for _ in 1..ATTEMPTS {
             match attempt() {
                 Err(error) if error.kind() == ErrorKind::Interrupted => tracing::info!(

@@ -479,7 +479,7 @@ async fn a_node_founds_no_cluster_beside_a_directory_that_is_closed_to_it() {
     assert!(error.to_string().contains("local.node"), "{error}");
     let c = Running::start(&configs[2]);
     c.bank.write(deposit(1)).await.unwrap();
-    support::until_async(super::nodes::PATIENCE, async || {
+    support::until_async(PATIENCE, async || {
         [&a, &b, &c].iter().all(|it| it.bank.is_ready())
     })
     .await;

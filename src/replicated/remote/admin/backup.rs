@@ -73,48 +73,22 @@ impl Admin {
     /// Fails if the cluster has no leader, if the state cannot be stored, or if the file cannot be written or may not be replaced. An
     /// existing file is then unchanged.
     pub async fn backup(&self, file: impl AsRef<Path>) -> io::Result<BackupInfo> {
-        self.fetch_confirmed(open(file.as_ref(), Freshness::Confirmed).await?)
-            .await
+        let writer = open(file.as_ref(), Freshness::Confirmed).await?;
+        self.fetch_in_time(writer, None).await
     }
 
     /// Like [`backup`](Self::backup), but writes the bytes to `output`, on a thread of its own.
     ///
     /// # Errors
-    /// Fails like [`backup`](Self::backup), but tries no other node once it has begun to write. Discard the output after an error.
+    /// Fails like [`backup`](Self::backup), but tries no other node once it has begun to write. The node gives up if
+    /// `output` takes nothing for 10 s. Discard the output after an error.
     pub async fn backup_to(&self, output: impl Write + Send + 'static) -> io::Result<BackupInfo> {
-        let writer = BackupWriter::stream(OUTPUT.as_ref(), output, Freshness::Confirmed);
-        self.fetch_confirmed(Arc::new(writer)).await
-    }
-
-    async fn fetch_confirmed(&self, writer: Arc<BackupWriter>) -> io::Result<BackupInfo> {
-        let (deadline, mut logged) = (Instant::now() + self.timeout(), BTreeSet::new());
-        loop {
-            let is_best =
-                |it: &Report| it.unready.is_none() && it.leader.is_some() && !it.is_leader();
-            let answers = self.survey(self.search_time(), is_best).await;
-            let mut answers = answers.map_err(io::Error::other)?;
-            // The search ends early, so a node that has not answered yet can still be the one that works.
-            let has_leader = reports(&answers).any(|(_, it)| it.leader.is_some());
-            let cause = if has_leader {
-                answers.sort_by_key(|(_, answer)| match answer {
-                    Ok(it) if it.unready.is_none() => (0, it.is_leader()),
-                    Err(_) => (1, false),
-                    Ok(it) => (2, !it.is_leader()),
-                });
-                let nodes = of_cluster(&answers);
-                match self.fetch_any(nodes, &writer, &mut logged).await {
-                    Ok(info) => return Ok(info),
-                    Err(Failure::Final(error)) => return Err(error),
-                    Err(Failure::OfNode(cause)) => cause,
-                }
-            } else {
-                no_leader(&answers) + ": a stale backup needs none"
-            };
-            if Instant::now() >= deadline {
-                return Err(io::Error::other(format!("cannot fetch a backup: {cause}")));
-            }
-            sleep(RETRY_PAUSE).await;
-        }
+        let writer = BackupWriter::to(
+            OUTPUT.as_ref(),
+            Freshness::Confirmed,
+            Some(Box::new(output)),
+        );
+        self.fetch_in_time(Arc::new(writer), None).await
     }
 
     /// Fetches a backup that **can lack acknowledged writes**, from a cluster that has lost its majority. It comes from the node with the id
@@ -122,14 +96,14 @@ impl Admin {
     /// [`ReplicatedHandle::backup_stale`](crate::replicated::ReplicatedHandle::backup_stale).
     ///
     /// # Errors
-    /// Fails if that node has no state or is busy with another backup, if the state cannot be stored, or if the file cannot be written or already has content.
+    /// Fails if that node has no state or stays busy until the timeout, if the state cannot be stored, or if the file cannot be written or already has content.
     pub async fn backup_stale(
         &self,
         file: impl AsRef<Path>,
         node: Option<&str>,
     ) -> io::Result<BackupInfo> {
-        self.fetch_stale(open(file.as_ref(), Freshness::Stale).await?, node)
-            .await
+        let writer = open(file.as_ref(), Freshness::Stale).await?;
+        self.fetch_in_time(writer, node).await
     }
 
     /// Like [`backup_stale`](Self::backup_stale), but writes the bytes to `output`, on a thread of its own.
@@ -141,33 +115,75 @@ impl Admin {
         output: impl Write + Send + 'static,
         node: Option<&str>,
     ) -> io::Result<BackupInfo> {
-        let writer = BackupWriter::stream(OUTPUT.as_ref(), output, Freshness::Stale);
-        self.fetch_stale(Arc::new(writer), node).await
+        let writer = BackupWriter::to(OUTPUT.as_ref(), Freshness::Stale, Some(Box::new(output)));
+        self.fetch_in_time(Arc::new(writer), node).await
     }
 
-    async fn fetch_stale(
+    async fn fetch_in_time(
         &self,
         writer: Arc<BackupWriter>,
         node: Option<&str>,
     ) -> io::Result<BackupInfo> {
-        let link = match node.map(tidy) {
-            Some(node) => {
-                let is_named = |it: &&Link| it.id().is_some_and(|id| id.as_str() == node);
-                let unlisted = || format!("{node:?} is not in the peer list: choose a listed node");
-                (self.links.iter().find(is_named)).ok_or_else(|| io::Error::other(unlisted()))?
+        let (deadline, mut logged) = (Instant::now() + self.timeout(), BTreeSet::new());
+        loop {
+            let mut causes = Vec::new();
+            let nodes = match writer.freshness {
+                Freshness::Confirmed => self.best_nodes(&mut causes).await?,
+                Freshness::Stale => vec![self.stale_node(node).await.map_err(io::Error::other)?],
+            };
+            for link in nodes {
+                let cause = match self.fetch(link, &writer).await {
+                    Ok(info) => return Ok(info),
+                    Err(Failure::Final(error)) => return Err(error),
+                    Err(Failure::OfNode(cause)) => format!("{link}: {cause}"),
+                };
+                if !writer.can_retry() {
+                    return Err(io::Error::other(format!(
+                        "the backup is incomplete: {cause}"
+                    )));
+                }
+                if logged.insert(cause.clone()) {
+                    tracing::warn!("the backup has failed at {cause:?}");
+                }
+                causes.push(cause);
             }
-            None => self.most_recent().await.map_err(io::Error::other)?,
-        };
-        let fetched = self.fetch(link, &writer).await;
-        fetched.map_err(|failure| match failure {
-            Failure::OfNode(cause) => {
-                io::Error::other(format!("cannot fetch a backup: {link}: {cause}"))
+            if Instant::now() >= deadline {
+                return Err(io::Error::other(format!(
+                    "cannot fetch a backup: {}",
+                    causes.join("; ")
+                )));
             }
-            Failure::Final(error) => error,
-        })
+            sleep(RETRY_PAUSE).await;
+        }
     }
 
-    async fn most_recent(&self) -> Result<&Link, String> {
+    /// The nodes to try. If there are none at the moment, it adds the cause.
+    async fn best_nodes(&self, causes: &mut Vec<String>) -> io::Result<Vec<&Link>> {
+        let is_best = |it: &Report| it.unready.is_none() && it.leader.is_some() && !it.is_leader();
+        let answers = self.survey(self.search_time(), is_best).await;
+        let mut answers = answers.map_err(io::Error::other)?;
+        if !reports(&answers).any(|(_, it)| it.leader.is_some()) {
+            causes.push(no_leader(&answers) + ": a stale backup needs none");
+            return Ok(Vec::new());
+        }
+        // The search ends early, so a node that has not answered yet can still be the one that works.
+        answers.sort_by_key(|(_, answer)| match answer {
+            Ok(it) if it.unready.is_none() => (0, it.is_leader()),
+            Err(_) => (1, false),
+            Ok(it) => (2, !it.is_leader()),
+        });
+        let cluster = Cluster::of(&answers);
+        let is_ours = |it: &&Answer<'_>| !it.1.as_ref().is_ok_and(|it| cluster.is_foreign(it));
+        Ok(answers.iter().filter(is_ours).map(|it| it.0).collect())
+    }
+
+    /// The named node, or else the one with the most recent state.
+    async fn stale_node(&self, node: Option<&str>) -> Result<&Link, String> {
+        if let Some(node) = node.map(tidy) {
+            let is_named = |it: &&Link| it.id().is_some_and(|id| id.as_str() == node);
+            let unlisted = || format!("{node:?} is not in the peer list: choose a listed node");
+            return self.links.iter().find(is_named).ok_or_else(unlisted);
+        }
         let answers = self.survey(self.search_time(), |_| false).await?;
         let cluster = Cluster::of(&answers);
         // A node whose state differs from that of a majority is not ready, however much it has applied.
@@ -182,33 +198,6 @@ impl Admin {
         let id = best.and_then(|(link, _)| link.id());
         let link = self.links.iter().find(|it| it.id() == id);
         link.ok_or_else(|| failures(&answers))
-    }
-
-    async fn fetch_any(
-        &self,
-        nodes: Vec<&Link>,
-        writer: &Arc<BackupWriter>,
-        logged: &mut BTreeSet<String>,
-    ) -> Result<BackupInfo, Failure> {
-        let mut causes = Vec::new();
-        for link in nodes {
-            match self.fetch(link, writer).await {
-                Err(Failure::OfNode(cause)) if writer.can_retry() => {
-                    causes.push(format!("{link}: {cause}"));
-                    if logged.insert(format!("{link}: {cause}")) {
-                        tracing::warn!("the backup from {link} has failed: {cause:?}");
-                    }
-                }
-                Err(Failure::OfNode(cause)) => {
-                    return Err(io::Error::other(format!(
-                        "the backup is incomplete: {link}: {cause}"
-                    ))
-                    .into());
-                }
-                result => return result,
-            }
-        }
-        Err(Failure::OfNode(causes.join("; ")))
     }
 
     async fn fetch(&self, link: &Link, writer: &Arc<BackupWriter>) -> Result<BackupInfo, Failure> {
@@ -242,7 +231,7 @@ impl Admin {
         })?;
         if is_stale {
             let warning = stale_warning(info.index, announced.later_entries);
-            tracing::warn!(node = %link, file = ?writer.file(), "{warning}");
+            tracing::warn!(node = %link, file = ?writer.file, "{warning}");
         }
         Ok(info)
     }
@@ -293,12 +282,4 @@ impl Read for Arrivals {
         }
         (&mut self.1).reader().read(buffer)
     }
-}
-
-/// The nodes that are not known to belong to another cluster.
-fn of_cluster<'a>(answers: &'a [Answer<'a>]) -> Vec<&'a Link> {
-    let cluster = Cluster::of(answers);
-    let ours =
-        (answers.iter()).filter(|(_, it)| !it.as_ref().is_ok_and(|it| cluster.is_foreign(it)));
-    ours.map(|(link, _)| *link).collect()
 }

@@ -224,13 +224,12 @@ impl<I: Id> Agreement<I> {
                 self.member.on_question(&own);
             }
         }
-        let mut release = (0, false);
-        if let Some(Vetting { releases, .. }) = &mut self.vetting {
-            releases.is_trusted = machine.is_checked && self.history.standing == Standing::Trusted;
+        let mut releases = self.vetting.as_mut().map(|it| &mut it.releases);
+        if let Some(releases) = &mut releases {
+            releases.is_trusted = self.member.may_vouch(machine, &self.history);
             releases.poll(now, cluster, &mut self.outbox);
-            release = (releases.own.executable, releases.is_vouched_for);
         }
-        (self.member).judge(cluster, machine, release, &mut self.history);
+        (self.member).judge(cluster, machine, releases.as_deref(), &mut self.history);
         self.member.request_digest(now, machine)
     }
 
@@ -255,15 +254,20 @@ impl<I: Id> Agreement<I> {
         }
     }
 
+    /// The standing that decides whether this node serves and is ready.
+    #[inline]
+    pub fn standing(&self) -> Standing {
+        self.member.standing(&self.history)
+    }
+
     /// Whether this node may answer requests and run jobs.
     #[inline]
     pub fn may_serve(&self) -> bool {
         let is_vouched_for = || self.vetting.iter().any(|it| it.releases.is_vouched_for);
-        self.history.standing.is_confirmed()
-            || self.history.standing.awaits_confirmation() && is_vouched_for()
+        self.standing().is_confirmed() || self.standing().awaits_confirmation() && is_vouched_for()
     }
 
-    /// The node has stopped, and a checkpoint or a snapshot covers all commands that it has applied.
+    /// The node has stopped cleanly, with a checkpoint or a snapshot for all of its commands unless its state is doubted.
     pub fn seal(&mut self) {
         self.member.seal(&mut self.history);
     }
@@ -330,6 +334,7 @@ impl<I: Id> Agreement<I> {
         cluster: &Cluster<'_, I>,
         is_membership_safe: impl FnOnce() -> bool,
     ) -> bool {
-        (self.clearance).update(now, cluster, self.history.standing, is_membership_safe)
+        let standing = self.standing();
+        (self.clearance).update(now, cluster, standing, is_membership_safe)
     }
 }

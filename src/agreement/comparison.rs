@@ -84,9 +84,8 @@ impl<I: Id> Comparison<I> {
     }
 
     /// Keeps the digest that a member has reported, if it belongs to the subject.
-    pub(super) fn insert(&mut self, id: &I, answer: Answer) {
+    pub(super) fn insert(&mut self, id: &I, answer: Answer, is_confirmed: bool) {
         self.newest_rules = self.newest_rules.max(answer.rules);
-        let is_confirmed = answer.is_confirmed();
         if let Some(digest) = answer.digest.filter(|it| it.index == self.subject.index) {
             self.has_news |= self.digests.get(id).is_none_or(|it| **it != digest);
             self.digests.insert(id.clone(), Arc::new(digest));
@@ -103,7 +102,7 @@ impl<I: Id> Comparison<I> {
     pub(super) fn hurry(&mut self, id: &I, is_unconfirmed: bool) {
         if !is_unconfirmed {
             self.hurried.remove(id);
-        } else if self.hurried.insert(id.clone()) && !matches!(self.phase, Phase::Digesting) {
+        } else if !matches!(self.phase, Phase::Digesting) && self.hurried.insert(id.clone()) {
             (self.phase, self.ask_at) = (Phase::Resting { until: self.began }, Some(self.began));
         }
     }

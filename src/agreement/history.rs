@@ -16,8 +16,8 @@ pub enum Standing {
     Trusted,
     /// The state may be wrong. It gets no checkpoint and no snapshot, so that a rollback can rebuild the right one from the log.
     Doubted,
-    /// Another executable has crashed on this log, after commands that no checkpoint covers. It is treated as unconfirmed for as long
-    /// as a member can confirm it. It is stored as doubted, so that a rollback needs no confirmation.
+    /// Another executable has crashed on this log, after commands that no checkpoint covers. It is treated as unconfirmed, but
+    /// serves if no member can confirm it. It is stored as doubted, so that a rollback needs no confirmation.
     Unchecked,
     /// The node has joined a cluster with an empty log, so it has had no checkpoint, and no majority has shared its state yet. It is
     /// treated as doubted, is not ready, and serves only if a trusted member runs the same executable.
@@ -69,12 +69,6 @@ impl History {
         if ![0, executable].contains(&self.executable) {
             self.standing = self.standing.max(Standing::Unchecked);
         }
-    }
-
-    /// No member can confirm the state. The node serves it anyway, because its release may be the fix for a crash of all nodes.
-    pub(super) fn presume(&mut self) {
-        debug_assert!(self.standing.awaits_confirmation());
-        self.standing = Standing::Doubted;
     }
 
     /// The node has joined a running cluster with an empty log.

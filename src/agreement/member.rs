@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::releases::Releases;
 use super::{Cluster, History, Machine, Question, Standing, Subject, Verdict, Wants};
 use crate::types::id::Id;
 
@@ -17,7 +18,7 @@ enum Stage {
     #[default]
     Unjudged,
     Judged,
-    /// The node has stopped, and its checkpoint or its snapshot covers all commands that it has applied.
+    /// The node has stopped cleanly.
     Sealed,
 }
 
@@ -26,6 +27,9 @@ pub(super) struct Member {
     stage: Stage,
     /// Only the digests of a typed state can be made more thorough.
     is_typed: bool,
+    /// No member could confirm the state. The node serves it anyway, because its release may be the fix for a crash of all nodes.
+    /// It still outvotes nobody.
+    is_presumed: bool,
     /// From the leader's latest question.
     subject: Subject,
     is_unconfirmable: bool,
@@ -56,9 +60,23 @@ impl Member {
     }
 
     pub(super) fn seal(&mut self, history: &mut History) {
-        if history.standing == Standing::Trusted {
+        if history.standing.is_confirmed() {
             (self.stage, history.executable) = (Stage::Sealed, 0);
         }
+    }
+
+    /// The standing that decides whether this node serves and is ready.
+    #[inline]
+    pub(super) fn standing(&self, history: &History) -> Standing {
+        match history.standing {
+            it if it.awaits_confirmation() && self.is_presumed => Standing::Doubted,
+            it => it,
+        }
+    }
+
+    /// A node without a cluster has the default standing, but no state that it could vouch for.
+    pub(super) fn may_vouch(&self, machine: &Machine<'_>, history: &History) -> bool {
+        self.stage != Stage::New && machine.is_checked && history.standing == Standing::Trusted
     }
 
     /// A node that joins a cluster replays its history through an `apply` that nothing has checked. A founder has no history to change.
@@ -72,12 +90,12 @@ impl Member {
         }
     }
 
-    /// `executable` is this node's own, or 0. `is_vouched_for`: a trusted member runs it too.
+    /// Only a typed state has `releases`.
     pub(super) fn judge<I: Id>(
         &mut self,
         cluster: &Cluster<'_, I>,
         machine: &Machine<'_>,
-        (executable, is_vouched_for): (u64, bool),
+        releases: Option<&Releases<I>>,
         history: &mut History,
     ) {
         if self.stage == Stage::Sealed {
@@ -99,17 +117,18 @@ impl Member {
         };
         let waits_in_vain = match history.standing {
             Standing::Unchecked => self.is_unconfirmable || machine.failed != 0,
-            Standing::Unconfirmed => self.is_unconfirmable && is_vouched_for,
+            Standing::Unconfirmed => {
+                self.is_unconfirmable && releases.is_some_and(|it| it.is_vouched_for)
+            }
             _ => false,
         };
         if !machine.compares || is_alone || is_stranded {
             history.trust();
-        } else if waits_in_vain {
+        } else if waits_in_vain && !std::mem::replace(&mut self.is_presumed, true) {
             tracing::warn!(node = ?cluster.me, "no running member can confirm this node's state, so it serves that state unchecked");
-            history.presume();
         }
         if machine.is_checked && history.standing != Standing::Unchecked {
-            history.executable = executable;
+            history.executable = releases.map_or(0, |it| it.own.executable);
         }
     }
 

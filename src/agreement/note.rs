@@ -88,12 +88,6 @@ pub struct Answer {
     pub digest: Option<Digest>,
 }
 
-impl Answer {
-    pub(super) fn is_confirmed(&self) -> bool {
-        !self.is_unconfirmed && !self.is_outvoted
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CommandId {
     pub session: u64,

@@ -53,7 +53,7 @@ impl Peer {
 #[derive(Debug)]
 pub(super) struct Releases<I> {
     pub(super) own: Release,
-    /// What this node says in its greetings.
+    /// This node says so in its greetings.
     pub(super) is_trusted: bool,
     /// A trusted member has greeted this node with the same executable.
     pub(super) is_vouched_for: bool,

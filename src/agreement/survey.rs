@@ -67,9 +67,10 @@ impl<I: Id> Survey<I> {
         if (answer.term, answer.round) == (self.term, self.round) {
             self.allowed.insert(from.clone(), answer.rules);
         }
-        self.has_confirmed_member |= answer.is_confirmed();
+        let is_confirmed = !answer.is_unconfirmed && !answer.is_outvoted;
+        self.has_confirmed_member |= is_confirmed;
         self.comparison.hurry(from, answer.is_unconfirmed);
-        self.comparison.insert(from, answer);
+        self.comparison.insert(from, answer, is_confirmed);
     }
 
     /// If it asks the members, it returns the question for this node.

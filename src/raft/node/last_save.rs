@@ -100,9 +100,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let checkpoint = history.checkpoint.as_ref().map_or(0, |it| it.index);
         let (covered, standing) = (checkpoint.max(snapshot), history.standing);
         let is_needed = deadline.is_some() || self.relay_applied() > covered;
+        // A doubted state gets no checkpoint. Its next release is likely the fix, which no faulty peer could confirm.
+        if !is_needed || standing == Standing::Doubted {
+            self.seal();
+        }
         let save = self.relaying.as_mut().and_then(|it| it.last_save.as_mut());
         let Some(save) = save.filter(|_| is_needed) else {
-            self.seal();
             return Poll::Ready(Ok(()));
         };
         if save.is_skipped {

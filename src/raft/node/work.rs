@@ -220,10 +220,14 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.applied.poll_wakes(cx);
         self.pending.answer(&mut self.core, &self.applied);
         self.relay_reads(now, cx);
-        let is_unready = self
-            .relaying
-            .as_ref()
-            .is_some_and(|it| !it.relay.has_caught_up() || !self.history().standing.is_confirmed());
+        let is_unready = self.relaying.as_ref().is_some_and(|it| {
+            !it.relay.has_caught_up()
+                || self
+                    .links
+                    .agreement
+                    .iter()
+                    .any(|it| !it.standing().is_confirmed())
+        });
         (self.core).set_condition(is_unready || self.watchdog.is_behind(), wants.dead_jobs);
         let ready_term = match self.is_refusing() || !self.may_serve() || self.has_drained() {
             true => 0,

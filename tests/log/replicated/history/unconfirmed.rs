@@ -169,6 +169,36 @@ async fn a_fix_starts_after_a_crash_of_all_nodes_even_if_one_stays_down() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn nodes_that_have_started_unchecked_yield_to_a_confirmed_one_that_returns() {
+    let (mut group, ids, [orders, ..]) = three::<Lenient>(short_log()).await;
+    order(&mut group, &orders).await;
+    group.run(ms(300)).await;
+    let [first, second, third] = ids.map(|id| crash(&mut group, id));
+    let strict = restart::<Strict>(&mut group, ids[0], first);
+    restart::<Strict>(&mut group, ids[1], second);
+    assert!(becomes_ready(&mut group, &strict, 3).await);
+    group.run(ms(12_000)).await;
+    let old = restart::<Lenient>(&mut group, ids[2], third);
+    group.run(ms(12_000)).await;
+    assert_eq!(group.until(old.read(Lenient::count)).await, Ok(20));
+    assert!(!strict.is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_that_all_differ_take_their_fix_one_at_a_time() {
+    let (mut group, ids, [orders, ..]) = three::<Orders<5>>(short_log()).await;
+    start::<Orders<6>>(&mut group, ids[1]);
+    start::<Orders<7>>(&mut group, ids[2]);
+    order(&mut group, &orders).await;
+    group.run(ms(7_000)).await;
+    for id in ids {
+        let store = stop(&mut group, id).await;
+        let fixed = restart::<Lenient>(&mut group, id, store);
+        assert!(becomes_ready(&mut group, &fixed, 12).await, "{id}");
+    }
+}
+
 /// `Lenient`, but the largest order fails it.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -187,6 +187,10 @@ impl<I: Id> Comparison<I> {
                     // Only thorough digests tell a new field from a wrong state.
                     *until = now;
                 }
+                if has_final_news && self.confirmed.is_empty() && tally.judged().any(|it| it.1) {
+                    tracing::warn!(node = ?cluster.me, "no member was confirmed, as after a crash of all nodes, so the cluster accepts the \
+                        state that all have replayed: a changed `apply` would not have been noticed");
+                }
                 let is_over = has_asked && *until <= now;
                 (self.differing).update(now, cluster, (own.index, &tally), is_over);
                 let binds = self.newest_rules.max(machine.newest) <= self.active_rules;

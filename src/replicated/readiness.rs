@@ -14,6 +14,9 @@ use crate::types::state::NodeState;
 /// A node is explained like a request that has waited for this long.
 const RECENT: Duration = Duration::from_secs(4);
 
+const OUTVOTED: &str =
+    "this node's state differs from that of a majority, or of the only confirmed nodes";
+
 impl<T: StateMachine> ReplicatedHandle<T> {
     /// Returns `true` if requests to this node can succeed, and the next node may be restarted or replaced. Use it for a readiness
     /// probe.
@@ -73,7 +76,7 @@ impl UntypedHandle {
         let obstacle = activity.obstacle(now.checked_sub(RECENT).unwrap_or(now), now);
         let is_shrinking = state.voters().iter().any(|id| !state.target().contains(id));
         Some(if activity.is_outvoted {
-            "this node's state differs from that of a majority"
+            OUTVOTED
         } else if activity.has_left && activity.is_removed {
             "this node was removed from its cluster"
         } else if activity.has_left {
@@ -117,8 +120,9 @@ impl UntypedHandle {
 
     pub(super) fn check_agreement(&self) -> Result<(), RequestError> {
         if self.shared.activity.borrow().is_outvoted {
-            let cause = "this node's state differs from that of a majority: use another node";
-            return Err(RequestError::Unavailable(cause.to_owned()));
+            return Err(RequestError::Unavailable(format!(
+                "{OUTVOTED}: use another node"
+            )));
         }
         Ok(())
     }

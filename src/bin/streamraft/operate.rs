@@ -97,11 +97,14 @@ fn is_standard_output(file: &Path) -> bool {
 }
 
 fn inspect(file: &Path) -> io::Result<BackupInfo> {
-    match fs::metadata(file) {
+    let info = match fs::metadata(file) {
         _ if file == Path::new("-") => BackupInfo::from_reader(io::stdin()),
-        Ok(it) if !it.is_file() && !it.is_dir() => BackupInfo::from_reader(File::open(file)?),
-        _ => BackupInfo::read(file),
-    }
+        Ok(it) if !it.is_file() && !it.is_dir() => {
+            File::open(file).and_then(BackupInfo::from_reader)
+        }
+        _ => return BackupInfo::read(file),
+    };
+    info.map_err(|it| io::Error::other(format!("cannot read the backup {}: {it}", file.display())))
 }
 
 /// Without a `file`, the backup goes to standard output.

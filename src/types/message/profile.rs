@@ -1,4 +1,4 @@
-//! [`Profile`]: what the sender of a heartbeat or of its response says about itself. `packed.rs` has how that travels.
+//! [`Profile`]: what the sender of a heartbeat or of its response says about itself. `packed.rs` encodes it.
 
 /// Public only for this crate's tests. It may change in any version.
 #[doc(hidden)]

@@ -166,6 +166,10 @@ async fn a_fix_starts_after_a_crash_of_all_nodes_even_if_one_stays_down() {
             assert_eq!(group.until(node.read(Rebuilt::count)).await, Ok(20));
         }
         assert_eq!(log.count("serves that state unchecked") > 0, count == 2);
+        assert_eq!(
+            log.count("no member was confirmed"),
+            usize::from(count == 3)
+        );
     }
 }
 

@@ -33,6 +33,8 @@ pub(super) struct Clocks<I> {
     /// This replica's last report.
     reported: Option<(u64, Audience)>,
     leads_since: Option<Instant>,
+    /// This host's date when it last agreed with a report.
+    agreed: Option<Reading>,
     /// The schedules have not got the current readings yet.
     has_news: bool,
     lines: LineBudget,
@@ -44,6 +46,7 @@ impl<I: Id> Clocks<I> {
             peers: BTreeMap::new(),
             reported: None,
             leads_since: None,
+            agreed: None,
             has_news: false,
             lines: LineBudget::default(),
         }
@@ -79,12 +82,12 @@ impl<I: Id> Clocks<I> {
         is_due
     }
 
-    /// Logs each replica whose reports have begun to disagree with the date `own`.
+    /// Logs each replica whose reports have begun to disagree with the date `own`, and notes if one agrees.
     pub(super) fn log_disagreements(&mut self, now: Instant, own: u64) {
         for (peer, it) in &mut self.peers {
             let date = it.report.advanced(now);
             if date.abs_diff(own) <= TOLERANCE {
-                it.disagreement = None;
+                (it.disagreement, self.agreed) = (None, Some(Reading { date: own, at: now }));
                 continue;
             }
             let (since, is_logged) = it.disagreement.get_or_insert((it.report.at, false));
@@ -108,6 +111,7 @@ impl<I: Id> Clocks<I> {
             Readings {
                 reports: self.peers.values().map(|it| it.report).collect(),
                 awaited: self.leads_since.map(|since| (silent, since + MAX_WAIT)),
+                agreed: self.agreed,
             }
         })
     }

@@ -70,19 +70,28 @@ pub(crate) struct Readings {
     pub(super) reports: Vec<Reading>,
     /// On a new leader: how many of its standbys have not reported, and until when it waits for them.
     pub(super) awaited: Option<(usize, Instant)>,
+    /// This host's date when it last agreed with a report, in any role.
+    pub(crate) agreed: Option<Reading>,
 }
 
 impl Readings {
     /// Judges the date `own` of this host, and keeps it in `previous` if it counts.
     ///
-    /// That date is a reading too, which breaks the tie between two replicas.
+    /// That date, or a later one on which this host has agreed with another, is a reading too. It breaks the tie between two replicas.
     pub(crate) fn judge(&self, now: Instant, own: u64, previous: &mut Option<Reading>) -> Verdict {
         let fresh = self.reports.iter().filter(|it| it.is_fresh(now));
-        let readings = fresh.chain(&*previous).map(|it| it.advanced(now));
+        let past = self
+            .agreed
+            .iter()
+            .chain(&*previous)
+            .max_by_key(|it| it.at)
+            .copied();
+        let readings = fresh.chain(&past).map(|it| it.advanced(now));
         let awaited = self.awaited.filter(|(_, until)| now < *until);
         let verdict = decide(own, readings, awaited.map_or(0, |(count, _)| count));
-        // Any other date comes from a report, or is in doubt. It would confirm itself at the next call.
-        if let Verdict::Own(date) = verdict {
+        // An imposed date must not replace this host's own, because it would then confirm itself after its sender has left. But a clock
+        // that has been ahead from the start has nothing in its favor, and would write a watermark from the future.
+        if let (Verdict::Own(date), _) | (Verdict::Overruled(date), None) = (verdict, past) {
             *previous = Some(Reading { date, at: now });
         }
         verdict
@@ -181,17 +190,27 @@ mod tests {
     }
 
     #[test]
-    fn one_report_overrules_only_a_clock_that_has_agreed_with_it() {
+    fn after_one_of_two_reporters_has_left_a_clock_counts_only_if_it_has_not_stepped_since_it_agreed()
+     {
         let at = Instant::now();
-        let report = Reading { date: NOW, at };
-        for (mut previous, verdict) in [(None, Own(AHEAD)), (Some(report), Overruled(NOW))] {
-            let mut readings = Readings::default();
-            readings.reports.resize(2, report);
-            assert_eq!(readings.judge(at, AHEAD, &mut previous), Overruled(NOW));
-            readings.reports.pop();
-            for _ in 0..2 {
-                assert_eq!(readings.judge(at, AHEAD, &mut previous), verdict);
+        let reading = |date| Reading { date, at };
+        for (name, agreed, verdict) in [
+            ("the others have stepped back", Some(AHEAD), Own(AHEAD)),
+            ("it has stepped ahead", Some(NOW), Overruled(NOW)),
+            ("it has started ahead", None, Overruled(NOW)),
+        ] {
+            let (mut readings, mut previous) = (Readings::default(), None);
+            readings.agreed = agreed.map(reading);
+            for reports in [2, 1, 1] {
+                readings.reports = vec![reading(NOW); reports];
+                assert_eq!(readings.judge(at, AHEAD, &mut previous), verdict, "{name}");
             }
+            readings.reports.clear();
+            assert_eq!(
+                readings.judge(at, AHEAD, &mut previous),
+                Own(AHEAD),
+                "{name}"
+            );
         }
     }
 }

@@ -17,7 +17,7 @@ pub(in crate::sim) struct Clock<I> {
     previous: Option<Reading>,
     /// For the invariant: the last report that each replica has delivered, and whether it was a standby then.
     delivered: BTreeMap<I, (Reading, bool)>,
-    /// The last date of its own clock by which the schedules went.
+    /// The last date of its own clock that has counted or has agreed with a report. Without one, the first date that was imposed.
     used: Option<Reading>,
     /// A date by which they went although the rule forbids it, and the latest date that it allows.
     pub(in crate::sim) too_early: Option<(u64, u64)>,
@@ -61,6 +61,7 @@ impl<I: Id> Clock<I> {
             Verdict::Undecided(_) => return None,
             verdict => verdict.date(),
         };
+        self.used = (self.readings.agreed.into_iter().chain(self.used)).max_by_key(|it| it.at);
         let is_recent = |it: &Reading| now < it.at + Duration::from_secs(5);
         let reports = self.delivered.values();
         let witnesses = reports.clone().filter(|it| it.1 && is_recent(&it.0));
@@ -75,6 +76,7 @@ impl<I: Id> Clock<I> {
         } else if fresh.count() + self.used.iter().count() < 2 {
             self.unconfirmed = Some(date);
         }
+        self.used.get_or_insert(Reading { date, at: now });
         Some(date)
     }
 }

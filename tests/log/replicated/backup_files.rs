@@ -102,7 +102,7 @@ async fn restored_and_imported_clusters_replace_earlier_backups_but_no_later_one
         fill(&copy, 1).await;
         match old.join("staging") {
             file if file.exists() => {
-                assert_refused(&copy, &file, "restored from another backup").await
+                assert_refused(&copy, &file, "restored from another backup").await;
             }
             file => copy.bank.backup(file).await.unwrap(),
         }

@@ -23,6 +23,7 @@ impl Holders {
     }
 
     /// Takes a `Term` from its holder, and gives it to the `next` one, which depends on that holder.
+    #[inline(never)] // Inlined, it costs each item of a gate 20 instructions, even without a replicated state.
     pub(crate) fn pass(&self, holder: &Holder, token: Token, next: impl FnOnce(Task) -> Task) {
         let mut holder = lock(holder);
         let previous = *holder;

@@ -23,17 +23,19 @@ thread_local! {
 /// Runs the job of one process, in one of the forms whose writes are bound.
 pub(super) async fn run<I: Id>(world: Rc<World>, process: Rc<Process>, view: Leadership<I>) {
     let handle = &process.handle;
+    let (form, tasks) = (world.up_to(3), Rc::new(()));
     let spawn = |handle: Handle, term| {
-        let (own, process) = (Rc::clone(&world), Rc::clone(&process));
+        let (own, process, tasks) = (Rc::clone(&world), Rc::clone(&process), Rc::clone(&tasks));
         let pid = process.pids[0];
-        let task = async move { bill(&own, &process, &handle, term).await };
+        // The executor is one task to tokio, so a plain handle is bound to the oldest term that any of these tasks still holds.
+        let shares_task = move || form == 2 && Rc::strong_count(&tasks) > 2;
+        let task = async move { bill(&own, &process, &handle, term, shares_task).await };
         world.executor.spawn(Some(pid), task);
     };
-    let form = world.up_to(3);
     process.holds_terms.set(form > 0);
     match form {
         0 => {
-            view.each(async |term| bill(&world, &process, handle, term).await)
+            view.each(async |term| bill(&world, &process, handle, term, || false).await)
                 .await;
         }
         // Nothing cancels the tasks of the other forms when the lease is lost.
@@ -52,7 +54,13 @@ pub(super) async fn run<I: Id>(world: Rc<World>, process: Rc<Process>, view: Lea
 }
 
 /// Works until the term ends, or until the first error, after which the last number is uncertain.
-async fn bill<I: Id>(world: &World, process: &Process, handle: &Handle, mut term: Term<I>) {
+async fn bill<I: Id>(
+    world: &World,
+    process: &Process,
+    handle: &Handle,
+    mut term: Term<I>,
+    shares_task: impl Fn() -> bool,
+) {
     while term.tick(world.job_interval.get()).await {
         let Ok(last) = handle.read(|state| state.invoice).await else {
             return;
@@ -67,7 +75,7 @@ async fn bill<I: Id>(world: &World, process: &Process, handle: &Handle, mut term
             term.token(),
             (1 << 40) + LAST_VALUE.replace(LAST_VALUE.get() + 1),
         );
-        let began = world.order.borrow().begin();
+        let (began, is_bound_to_older) = (world.order.borrow().begin(), shares_task());
         let result = handle
             .write(Write::Invoice(token.get(), last + 1, value))
             .await;
@@ -84,7 +92,10 @@ async fn bill<I: Id>(world: &World, process: &Process, handle: &Handle, mut term
             Err(error) if error.may_have_been_applied() => return,
             Err(error) => {
                 if error == RequestError::TermEnded {
-                    assert!(has_ended, "a write was refused during its term {token}");
+                    assert!(
+                        has_ended || is_bound_to_older,
+                        "a write was refused during its term {token}"
+                    );
                     world.count(Event::JobWriteFenced);
                 }
                 return world.order.borrow_mut().on_refused(value);

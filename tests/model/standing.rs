@@ -60,7 +60,7 @@ enum Step {
     NewDisk(usize, u64),
     /// Possible only if the replay reaches the node's checkpoint.
     Restart(usize, u64),
-    /// The same after a crash, whose last commands no checkpoint covers. The hash also stands for the executable.
+    /// A restart after a crash, so no checkpoint covers the last commands. The hash also identifies the executable.
     Crash(usize, u64),
 }
 

@@ -30,7 +30,7 @@ mod survey;
 mod verdict;
 mod vetting;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -130,6 +130,8 @@ pub struct Agreement<I> {
     /// Only a typed state has one.
     vetting: Option<Vetting<I>>,
     clearance: Clearance,
+    /// The last [`Note::Roster`] of each member, until the node's owner takes it.
+    pub(crate) rosters: BTreeMap<I, bytes::Bytes>,
     outbox: Outbox<I>,
 }
 
@@ -143,6 +145,7 @@ impl<I> Default for Agreement<I> {
             survey: None,
             vetting: None,
             clearance: Clearance::default(),
+            rosters: BTreeMap::new(),
             outbox: Outbox(VecDeque::new()),
         }
     }
@@ -154,6 +157,7 @@ impl<I: Id> Agreement<I> {
         Self {
             member: Member::typed(cluster),
             vetting: Some(Vetting::new(now, release)),
+            clearance: Clearance::new(cluster),
             ..Self::default()
         }
     }
@@ -176,6 +180,11 @@ impl<I: Id> Agreement<I> {
             _ if !state.members().any(|id| id == from) => return false,
             (Note::Answer(it), Some(survey), _) if it.term == state.term() => {
                 survey.on_answer(from, it);
+            }
+            (Note::Roster { data }, ..) => {
+                self.rosters
+                    .retain(|id, _| state.members().any(|it| it == id));
+                self.rosters.insert(from.clone(), data);
             }
             (note, survey, Some(vetting)) => {
                 // A member that has just started may need a comparison, and says so only in an answer.
@@ -288,6 +297,10 @@ impl<I: Id> Agreement<I> {
         !self.outbox.0.is_empty()
     }
 
+    pub fn send(&mut self, to: &I, note: Note) {
+        self.outbox.send(to, note);
+    }
+
     pub fn poll_output(&mut self) -> Option<(I, Note)> {
         self.outbox.0.pop_front()
     }
@@ -335,6 +348,7 @@ impl<I: Id> Agreement<I> {
         is_membership_safe: impl FnOnce() -> bool,
     ) -> bool {
         let standing = self.standing();
-        (self.clearance).update(now, cluster, standing, is_membership_safe)
+        let is_running = |id: &I| self.vetting.iter().any(|it| it.releases.is_running(id));
+        (self.clearance).update(now, cluster, standing, (is_running, is_membership_safe))
     }
 }

@@ -17,12 +17,14 @@ const UNCONFIRMED: &str = "it has started with an empty log, or with another rel
     are down, and look for replicas that differ or cannot be compared in the logs. To trust this node anyway, stop it, and move the file \
     `commit` out of its directory";
 
-const CHANGING: &str = "voters are being removed, and a restart of another node could leave too few for that. The leader logs \
+const CHANGING: &str = "the voters are changing, and a restart of another node could leave too few for that. The leader logs \
     which nodes it is waiting for";
 
 #[derive(Debug, Default)]
 pub(super) struct Clearance {
     is_granted: bool,
+    /// This node has started with an edited list.
+    has_request: bool,
     voters: Voters,
     warn_at: Option<Instant>,
 }
@@ -32,52 +34,63 @@ pub(super) struct Clearance {
 enum Voters {
     #[default]
     Unseen,
-    /// A leaving voter may be down for good, so until it is removed, the cluster may need all others.
-    Shrinking { since: Instant },
-    /// No removal has been pending at some time. A later one must not take all nodes out of their load balancer at once.
+    /// A leaving voter may be down for good, so until its successor votes, the cluster may need all others.
+    Changing { since: Instant },
+    /// No such change has been pending at some time. A later one must not take all nodes out of their load balancer at once.
     Settled,
 }
 
-impl Voters {
-    fn observe<I: Id>(
-        self,
-        now: Instant,
-        cluster: &Cluster<'_, I>,
-        is_safe: impl FnOnce() -> bool,
-    ) -> Self {
-        let state = cluster.state;
-        let since = match self {
-            Self::Settled => return self,
-            Self::Unseen => now,
-            Self::Shrinking { since } => since,
-        };
-        let is_settled = if state.voters().iter().all(|id| state.target().contains(id)) {
-            self == Self::Unseen || is_safe()
-        } else {
-            // The leader keeps the leaving voters that are up until all new nodes have joined, and those may start only after this rollout.
-            let waits_for_joiners =
-                !state.learners().is_empty() && state.hard_state().open_request().is_none();
-            waits_for_joiners && now >= since + cluster.leadership_timeout * REMOVAL_TIMEOUTS
-        };
-        match is_settled {
-            true => Self::Settled,
-            false => Self::Shrinking { since },
+impl Clearance {
+    pub(super) fn new<I: Id>(cluster: &Cluster<'_, I>) -> Self {
+        Self {
+            has_request: cluster.state.hard_state().open_request().is_some(),
+            ..Self::default()
         }
     }
-}
 
-impl Clearance {
+    fn observe<I: Id>(
+        &self,
+        now: Instant,
+        cluster: &Cluster<'_, I>,
+        (is_running, is_safe): (impl Fn(&I) -> bool, impl FnOnce() -> bool),
+    ) -> Voters {
+        let state = cluster.state;
+        let since = match self.voters {
+            Voters::Settled => return Voters::Settled,
+            Voters::Unseen => now,
+            Voters::Changing { since } => since,
+        };
+        let is_shrinking = state.voters().iter().any(|id| !state.target().contains(id));
+        // Only the node that has requested new voters waits for them. After a power failure, one slow learner would hold up all nodes.
+        let is_growing = self.has_request && state.voters() != state.target();
+        let is_settled = if is_shrinking || is_growing {
+            // New nodes may start only after this rollout, and the leader keeps the leaving voters that are up until then.
+            let is_stuck = !state.learners().is_empty()
+                && state.hard_state().open_request().is_none()
+                && !(is_growing && state.learners().iter().any(is_running));
+            let timeouts = if is_shrinking { REMOVAL_TIMEOUTS } else { 1 };
+            is_stuck && now >= since + cluster.leadership_timeout * timeouts
+        } else {
+            self.voters == Voters::Unseen && !self.has_request || is_safe()
+        };
+        match is_settled {
+            true => Voters::Settled,
+            false => Voters::Changing { since },
+        }
+    }
+
+    /// `facts` say whether a member runs, and whether the membership is safe.
     #[inline]
     pub(super) fn update<I: Id>(
         &mut self,
         now: Instant,
         cluster: &Cluster<'_, I>,
         standing: Standing,
-        is_safe: impl FnOnce() -> bool,
+        facts: (impl Fn(&I) -> bool, impl FnOnce() -> bool),
     ) -> bool {
         let is_unconfirmed = standing.awaits_confirmation();
         if (is_unconfirmed || !self.is_granted) && cluster.has_vote() {
-            self.voters = self.voters.observe(now, cluster, is_safe);
+            self.voters = self.observe(now, cluster, facts);
             self.is_granted = self.voters == Voters::Settled && !is_unconfirmed;
             if !self.is_granted && *self.warn_at.get_or_insert(now + FIRST_WARNING) <= now {
                 self.warn_at = Some(now + REMINDER);

@@ -31,6 +31,10 @@ pub enum Note {
     Findings {
         findings: Vec<Finding>,
     },
+    /// The addresses that the sender knows. Only a `Replicated` reads them.
+    Roster {
+        data: Bytes,
+    },
 }
 
 impl Note {

@@ -129,6 +129,11 @@ impl<I: Id> Releases<I> {
             .is_none_or(|at| has_unknown && now < at + GRACE);
     }
 
+    /// Whether this member has greeted this node, and has not left since.
+    pub(super) fn is_running(&self, id: &I) -> bool {
+        matches!(self.peers.get(id), Some(Peer::Known { .. }))
+    }
+
     fn greeting(&self, wants_reply: bool) -> Note {
         Note::Greeting {
             release: self.own,

@@ -252,7 +252,7 @@ impl<I: Id> Vetting<I> {
                     self.on_finding(from, finding);
                 }
             }
-            Note::Question(_) | Note::Answer(_) => return false,
+            Note::Question(_) | Note::Answer(_) | Note::Roster { .. } => return false,
         }
         true
     }

@@ -97,7 +97,7 @@ impl<I: Id> Election<I> {
     }
 
     /// Whether the settings allow this node to lead.
-    #[cfg(feature = "sim")]
+    #[cfg(any(feature = "sim", feature = "replicated"))]
     pub(crate) fn can_lead(&self) -> bool {
         self.settings.can_lead
     }

@@ -62,7 +62,7 @@ impl<I: Id> Legacy<I> {
     }
 
     /// A follower that is down may return as any release, and its transport may keep its messages until then.
-    fn needs_translation(&self, log: &Replication<I>, peer: &I) -> bool {
+    pub(super) fn needs_translation(&self, log: &Replication<I>, peer: &I) -> bool {
         !self.upgraded.contains(peer)
             || log.election().leads() && !log.state().followers().contains(peer)
     }
@@ -213,6 +213,7 @@ impl<I: Id> Legacy<I> {
                 (GREETING, (0, 0, 0), u64::from(*wants_reply))
             }
             Note::Farewell {} => (GREETING, (0, 0, 0), 0),
+            Note::Roster { .. } => return RaftMessage::Note(Envelope::new(header, note)),
             Note::Samples { proposals } => return envelope(header, SAMPLES, proposals),
             Note::Findings { findings } => {
                 return envelope(header, FINDINGS, findings.iter().map(finding_part));

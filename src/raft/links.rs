@@ -23,7 +23,7 @@ use crate::types::message::MessageKind;
 #[derive(Debug)]
 pub struct Links<I> {
     pub(super) flow: Flow<I>,
-    legacy: Legacy<I>,
+    pub(super) legacy: Legacy<I>,
     /// Only a state machine with rules has one.
     pub agreement: Option<Box<Agreement<I>>>,
 }

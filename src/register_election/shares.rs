@@ -19,9 +19,9 @@ use std::mem;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::Message;
 use super::record::MAX_DURATION;
 use super::settings::Settings;
+use super::{Message, WorkerOverview};
 use crate::election::timestamp::{MICROSECOND, Timestamp, nanos};
 use crate::types::id::Id;
 use acks::Acks;
@@ -241,6 +241,11 @@ impl<I: Id> ShareState<I> {
     /// For the leader: how many shares nobody owns.
     pub(super) fn free(&self) -> Option<usize> {
         self.assignor.active().map(Assignor::free)
+    }
+
+    /// For the leader: how many shares do no work, and the replicas.
+    pub(super) fn overview(&self) -> Option<(u32, Vec<WorkerOverview<I>>)> {
+        self.assignor.active().map(Assignor::overview)
     }
 
     /// For the leader: whether any replica accepts shares, if it knows.

@@ -1,16 +1,26 @@
-//! Carries out the requests of operators that need the node itself: it describes the node, and starts and follows a transfer.
+//! Carries out the requests of operators that need the node itself: it describes the node, passes on a change of the members, and
+//! starts and follows a transfer.
 //!
 //! Absent here: connections, and the view of the whole cluster.
 
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::task::Context;
+use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
 
 use super::RequestError;
+use super::address_book::AddressBook;
+use super::backend::LogNode;
+use super::members::{self, Change, Progress};
 use super::recovery::Position;
-use super::remote::Report;
+use super::remote::{Details, Report};
 use crate::agreement::Release;
 use crate::raft::{DiskLog, Raft};
+use crate::runtime::blocking;
 use crate::runtime::clock::now;
 use crate::runtime::request_queue::{self, Receiver, Sender};
 use crate::types::error::Error;
@@ -20,11 +30,15 @@ use crate::types::state::NodeState;
 /// How many requests the node takes in one poll.
 const MAX_ORDERS: usize = 64;
 
+/// How long a report waits for the sizes on the disk. A status must also name a node whose disk hangs.
+const DISK_WAIT: Duration = Duration::from_millis(250);
+
 type Successor = oneshot::Sender<Result<NodeId, RequestError>>;
 
 enum Order {
     Report(oneshot::Sender<Report>),
     Transfer(Option<NodeId>, Successor),
+    Change(Change, oneshot::Sender<Result<Progress, RequestError>>),
 }
 
 /// Returns the active rules, and why the node is not ready. It hides the type of the state.
@@ -32,14 +46,45 @@ pub(super) type Probe = Box<dyn Fn(&NodeState) -> (u32, Option<&'static str>) + 
 
 /// The callers' end of a [`Control`].
 #[derive(Clone)]
-pub(super) struct ControlHandle(Sender<Order>);
+pub(super) struct ControlHandle {
+    orders: Sender<Order>,
+    directory: Arc<Path>,
+    /// A disk that hangs holds only one thread.
+    disk_turn: Arc<Semaphore>,
+}
 
 impl ControlHandle {
     /// Waits for as long as the node is not polled.
     pub(super) async fn report(&self) -> Result<Report, RequestError> {
+        let sizes = timeout(DISK_WAIT, self.measure_disk()).await;
         let (reply, report) = oneshot::channel();
-        let _deposit = self.0.send(Order::Report(reply), 1);
-        report.await.map_err(|_| RequestError::Stopped)
+        let _deposit = self.orders.send(Order::Report(reply), 1);
+        let mut report = report.await.map_err(|_| RequestError::Stopped)?;
+        if let (Some(details), Ok(Some(sizes))) = (&mut report.details, sizes) {
+            (details.log_bytes, details.free_bytes) = sizes;
+        }
+        Ok(report)
+    }
+
+    /// The size of the log's files, and the free space.
+    #[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
+    async fn measure_disk(&self) -> Option<(Option<u64>, Option<u64>)> {
+        let turn = Arc::clone(&self.disk_turn).acquire_owned().await;
+        let directory = Arc::clone(&self.directory);
+        let measured = blocking::run("state-sizes", move || {
+            let len = |name| Some(fs::metadata(directory.join(name)).ok()?.len());
+            let log = len("log").map(|it| it + len("journal").unwrap_or(0));
+            let free = fs4::available_space(&directory).ok();
+            drop(turn);
+            (log, free)
+        });
+        measured.ok()?.await.ok()
+    }
+
+    pub(super) async fn change(&self, change: Change) -> Result<Progress, RequestError> {
+        let (reply, progress) = oneshot::channel();
+        let _deposit = self.orders.send(Order::Change(change, reply), 1);
+        progress.await.unwrap_or(Err(RequestError::Stopped))
     }
 
     /// Returns the successor once this node has drained and stepped down, or at once if this node is the successor.
@@ -47,7 +92,7 @@ impl ControlHandle {
     /// The error is `Unavailable` if this node does not lead, `Invalid` if it refuses, and `Unknown` if the transfer has begun.
     pub(super) async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, RequestError> {
         let (reply, successor) = oneshot::channel();
-        let _deposit = self.0.send(Order::Transfer(to, reply), 1);
+        let _deposit = self.orders.send(Order::Transfer(to, reply), 1);
         let stopped = || RequestError::Unknown("the leader has stopped".to_owned());
         successor.await.unwrap_or_else(|_| Err(stopped()))
     }
@@ -62,7 +107,7 @@ pub(super) struct Control {
 }
 
 impl Control {
-    pub(super) fn new(probe: Probe, release: Release) -> (Self, ControlHandle) {
+    pub(super) fn new(probe: Probe, release: Release, directory: PathBuf) -> (Self, ControlHandle) {
         let (sender, orders) = request_queue::channel(MAX_ORDERS);
         let control = Self {
             orders,
@@ -70,21 +115,31 @@ impl Control {
             release,
             waiting: Vec::new(),
         };
-        (control, ControlHandle(sender))
+        let handle = ControlHandle {
+            orders: sender,
+            directory: directory.into(),
+            disk_turn: Arc::new(Semaphore::new(1)),
+        };
+        (control, handle)
     }
 
     /// Call it after each poll of the node, so that a node that was paused has noticed that before it describes itself.
-    pub(super) fn poll(&mut self, raft: &mut Raft<DiskLog>, cx: &Context<'_>) {
+    pub(super) fn poll(&mut self, node: &mut LogNode, book: &mut AddressBook, cx: &Context<'_>) {
         if !self.waiting.is_empty() {
-            self.answer_waiting(raft);
+            self.answer_waiting(node.get_ref());
         }
         for order in self.orders.take_admitted(cx) {
             // A caller may have given up.
             match order {
-                Order::Report(reply) => drop(reply.send(self.report(raft))),
+                Order::Report(reply) => drop(reply.send(self.report(node, book))),
+                Order::Change(_, reply) if reply.is_closed() => {}
+                Order::Change(change, reply) => {
+                    let progress = members::advance(node.get_mut(), &mut book.roster, &change);
+                    drop(reply.send(progress));
+                }
                 Order::Transfer(_, reply) if reply.is_closed() => {}
-                Order::Transfer(to, reply) => match start_transfer(raft, to) {
-                    Ok(to) if to != *raft.node_id() => {
+                Order::Transfer(to, reply) => match start_transfer(node.get_mut(), to) {
+                    Ok(to) if to != *node.get_ref().node_id() => {
                         self.waiting.push((to, reply));
                         cx.waker().wake_by_ref();
                     }
@@ -110,10 +165,24 @@ impl Control {
         }
     }
 
-    fn report(&self, raft: &Raft<DiskLog>) -> Report {
+    fn report(&self, node: &LogNode, book: &AddressBook) -> Report {
+        let raft = node.get_ref();
         let (id, state, log) = (raft.node_id(), raft.state(), raft.log());
         let (hard_state, (rules, unready)) = (state.hard_state(), (self.probe)(state));
         let position = Position::of(id, hard_state, log.durable_position());
+        let is_reached =
+            |voter: &NodeId| voter == id || node.transport().connected().any(|it| it == voter);
+        let unreachable = state.voters().iter().filter(|it| !is_reached(it));
+        let details = Details {
+            roster: book.roster.clone(),
+            is_stored: book.is_stored(),
+            unreachable: unreachable.cloned().collect(),
+            waiting_for: state.waiting_for().to_vec(),
+            can_lead: log.election().can_lead(),
+            state_bytes: log.snapshot().map(|it| it.len),
+            log_bytes: None,
+            free_bytes: None,
+        };
         Report {
             id: id.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -129,6 +198,7 @@ impl Control {
             applied: raft.relay_applied(),
             position: position.map(|it| it.to_string()),
             unready: unready.map(str::to_owned),
+            details: Some(details),
         }
     }
 }

@@ -26,7 +26,8 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     ///
     /// - If it has joined with an empty log, or runs another release after a crash, its state must be
     ///   [confirmed](super#unconfirmed-nodes). So a release with a changed `apply` stops a rollout at the first node.
-    /// - If voters are being removed, that must finish, because the next restart could leave too few of them for a quorum.
+    /// - If voters are being removed, or its edited peer list has requested new ones, that change must finish, because the next restart
+    ///   could leave too few voters for a quorum. The node does not wait for a new node that is not running.
     ///
     /// A node stops being ready if it has been without a leader, has not been polled, or has been
     /// stuck at one command for 4 s. So it stays ready during an ordinary failover, but not in a partition. A follower is also not
@@ -74,9 +75,10 @@ impl UntypedHandle {
         let is_stopping = self.shared.is_stopping();
         let (activity, now) = (self.shared.activity.borrow(), now());
         let obstacle = activity.obstacle(now.checked_sub(RECENT).unwrap_or(now), now);
-        let is_shrinking = state.voters().iter().any(|id| !state.target().contains(id));
+        let is_changing = state.voters() != state.target();
         Some(if activity.is_outvoted {
-            OUTVOTED
+            "this node's state differs from that of a majority, or of the only confirmed nodes: roll back its new release, or else \
+             restart it with its log moved aside"
         } else if activity.has_left && activity.is_removed {
             "this node was removed from its cluster"
         } else if activity.has_left {
@@ -95,8 +97,8 @@ impl UntypedHandle {
             "this node has no vote yet"
         } else if activity.is_stalled(now) {
             "this node has fallen behind its leader, or cannot reach it"
-        } else if is_shrinking {
-            "voters are being removed, and the leader logs which nodes it is waiting for"
+        } else if is_changing && !activity.is_unconfirmed {
+            "the voters are changing, and the leader logs which nodes it is waiting for"
         } else {
             UNCONFIRMED
         })

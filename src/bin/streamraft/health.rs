@@ -1,8 +1,8 @@
-//! Judges a job by its stored results and times, for `streamraft status --check-job`.
+//! Judges a job by its stored results and times, and by its leader's overview, for `streamraft status --check-job`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use streamraft::__cli::{RunResult, ScheduleState, Snapshot};
+use streamraft::__cli::{Answers, RunResult, ScheduleState, Snapshot};
 
 use crate::calendar::Calendar;
 use crate::settings::SCHEDULE;
@@ -13,14 +13,47 @@ pub(crate) const DEFAULT_OVERDUE_AFTER: Duration = Duration::from_secs(3_600);
 /// Why the job needs attention: a name for scripts, and an explanation.
 pub(crate) type Problem = (&'static str, String);
 
-pub(crate) fn problem(snapshot: &Snapshot, overdue_after: Duration) -> Option<Problem> {
+pub(crate) fn problem(
+    snapshot: &Snapshot,
+    answers: &Answers,
+    overdue_after: Duration,
+) -> Option<Problem> {
     let lost_run = || schedules(snapshot).find_map(|it| lost_run(snapshot, it));
-    match failure(snapshot).or_else(lost_run) {
+    match failure(snapshot)
+        .or_else(lost_run)
+        .or_else(|| failing_work(snapshot, answers))
+    {
         Some(text) => Some(("failing", text)),
         None => Some((
             "overdue",
             schedules(snapshot).find_map(|it| overdue(it, overdue_after))?,
         )),
+    }
+}
+
+/// A job in a library service stores no results, unless it is a schedule or runs once. That it has not failed often proves nothing.
+pub(crate) fn unknown(snapshot: &Snapshot) -> Option<Problem> {
+    let has_results = snapshot.job.job.is_some()
+        || snapshot.current_completion().is_some()
+        || schedules(snapshot).next().is_some();
+    let text = "This service stores no results of a job, so its health is unknown. Monitor it without --check-job, and by its metrics.";
+    (!has_results).then(|| ("unknown", text.to_owned()))
+}
+
+/// The stored results of a program say more than its leader does.
+fn failing_work(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
+    let overview = answers
+        .overview
+        .as_ref()
+        .filter(|_| snapshot.job.job.is_none())?;
+    match overview.idle_shares {
+        _ if overview.is_failing => {
+            Some("The leader's job or its health check is failing.".to_owned())
+        }
+        Some(count @ 1..) => Some(format!(
+            "The work of {count} of the shares is failing, or has no owner."
+        )),
+        _ => None,
     }
 }
 

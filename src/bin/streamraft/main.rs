@@ -44,6 +44,7 @@ async fn execute(command: &str, settings: &Settings) -> Result<u8, Failure> {
     match command {
         "status" if cluster::is_meant(settings) => members::status(settings).await,
         "backup" => operate::backup(settings).await,
+        "add" | "remove" => operate::change_members(command, settings).await,
         "transfer" => operate::transfer(settings).await,
         "status" => status::status(settings).await,
         "check" => check::check(settings).await,
@@ -92,9 +93,14 @@ fn main() -> ExitCode {
     job::init();
     let matches = options::command().try_get_matches();
     let matches = matches.inspect_err(report_usage);
-    let Some((command, arguments)) = matches.ok().and_then(|mut it| it.remove_subcommand()) else {
+    let Some((command, mut arguments)) = matches.ok().and_then(|mut it| it.remove_subcommand())
+    else {
         return ExitCode::from(WRONG_SETTING);
     };
+    // `members` only groups its own commands.
+    let (command, arguments) = arguments
+        .remove_subcommand()
+        .unwrap_or((command, arguments));
     let settings = Settings::new(arguments);
     let flush = log::init(if command == "run" { "info" } else { "warn" });
     let result = execute(&command, &settings).and_then(check_output);

@@ -1,6 +1,7 @@
 //! `streamraft status` for a replicated state.
 
 use serde_json::{Value, json};
+use streamraft::NodeId;
 use streamraft::replicated::{ClusterStatus, MemberStatus, RequestError, Role};
 
 use crate::cluster::{self, plain};
@@ -8,12 +9,15 @@ use crate::settings::{Settings, invalid};
 use crate::{Failure, print};
 
 /// The columns of the table, each with its key in a member's JSON.
-const COLUMNS: [(&str, &str); 8] = [
+const COLUMNS: [(&str, &str); 11] = [
     ("MEMBER", "id"),
     ("ROLE", "role"),
     ("READY", "ready"),
     ("APPLIED", "applied"),
     ("LAG", "lag"),
+    ("STATE", "state_bytes"),
+    ("LOG", "log_bytes"),
+    ("FREE", "free_bytes"),
     ("RELEASE", "release"),
     ("RULES", "max_rules"),
     ("STREAMRAFT", "streamraft"),
@@ -38,6 +42,8 @@ pub(crate) async fn status(settings: &Settings) -> Result<u8, Failure> {
         "rules": status.map(|it| it.rules),
         "members": Vec::from_iter(members.iter().map(to_json)),
         "recover_from": status.and_then(|it| it.recover_from.as_deref()),
+        "peers": status.and_then(|it| it.peers.as_deref()),
+        "waiting_for": status.map_or_default(|it| names(&it.waiting_for)),
     });
     match is_json {
         true => print(format_args!("{object:#}")),
@@ -64,10 +70,15 @@ fn judge(status: &Result<ClusterStatus, RequestError>) -> (&'static str, u8, Str
             "Nobody leads. An election takes a few seconds. If this lasts, the logs of the nodes name the cause."),
         _ if any(|it| it.role == Role::Leader && !it.answers) => ("leader_silent", 1,
             "The leader does not answer, but other nodes follow it. If it has just failed, they elect another one within seconds."),
-        _ if any(|it| !it.answers) => ("standby_silent", 1,
+        _ if any(|it| !it.answers) => ("node_silent", 1,
             "The leader answers, but another node does not. Restart no further node until that one is ready."),
         _ if any(|it| !it.is_ready) => ("not_ready", 1,
             "The leader answers, but a node is not ready. Restart no further node until it is."),
+        _ if any(|it| it.reason.is_some()) => ("partitioned", 1,
+            "All nodes are ready, but some cannot reach each other. Restart no node until they can."),
+        _ if let Some(risk) = &status.restart_risk =>
+            return ("not_redundant", 1, format!("All nodes are ready, but a restart could stop the writes, because {risk}.")),
+        _ if status.members.len() == 1 => ("leading", 0, "The only node is ready. It serves nothing while it restarts."),
         _ => ("leading", 0, "The leader answers, and all nodes are ready."),
     };
     (state, code, explanation.to_owned())
@@ -77,8 +88,21 @@ fn to_json(it: &MemberStatus) -> Value {
     json!({
         "id": it.id.as_str(), "address": it.address, "role": it.role.to_string(), "answers": it.answers, "ready": it.is_ready,
         "reason": it.reason, "release": it.release, "streamraft": it.version, "max_rules": it.max_rules,
-        "applied": it.applied, "lag": it.lag, "position": it.position,
+        "applied": it.applied, "lag": it.lag, "position": it.position, "unreachable": names(&it.unreachable),
+        "outdated_list": it.has_outdated_list, "state_bytes": it.state_bytes, "log_bytes": it.log_bytes, "free_bytes": it.free_bytes,
     })
+}
+
+fn names(ids: &[NodeId]) -> Vec<&str> {
+    ids.iter().map(NodeId::as_str).collect()
+}
+
+fn size(bytes: f64) -> String {
+    match bytes {
+        ..1e6 => format!("{:.0}kB", (bytes / 1e3).ceil()),
+        ..1e9 => format!("{:.1}MB", bytes / 1e6),
+        _ => format!("{:.1}GB", bytes / 1e9),
+    }
 }
 
 fn cell(value: &Value) -> String {
@@ -87,6 +111,7 @@ fn cell(value: &Value) -> String {
         Value::Bool(true) => "yes".to_owned(),
         Value::Bool(false) => "no".to_owned(),
         Value::String(text) => plain(text),
+        Value::Array(items) => Vec::from_iter(items.iter().map(cell)).join(", "),
         value => value.to_string(),
     }
 }
@@ -97,9 +122,10 @@ fn print_table(object: &Value) {
         ("state", &object["state"]),
         ("leader", &object["leader"]["id"]),
         ("rules", &object["rules"]),
+        ("waiting for", &object["waiting_for"]),
         ("recover from", &object["recover_from"]),
     ] {
-        if !value.is_null() {
+        if !value.is_null() && *value != json!([]) {
             print(format_args!("{label:<14}{}", cell(value)));
         }
     }
@@ -107,10 +133,14 @@ fn print_table(object: &Value) {
     if !members.is_empty() {
         print("");
         let mut rows = vec![COLUMNS.map(|(heading, _)| heading.to_owned())];
+        let show = |it: &Value, key: &str| match it[key].as_f64() {
+            Some(bytes) if key.ends_with("_bytes") => size(bytes),
+            _ => cell(&it[key]),
+        };
         rows.extend(
             members
                 .iter()
-                .map(|it| COLUMNS.map(|(_, key)| cell(&it[key]))),
+                .map(|it| COLUMNS.map(|(_, key)| show(it, key))),
         );
         let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
         for row in &rows {
@@ -122,6 +152,14 @@ fn print_table(object: &Value) {
     for member in members.iter().filter(|it| !it["reason"].is_null()) {
         let [id, reason] = ["id", "reason"].map(|key| cell(&member[key]));
         print(format_args!("{id}: {reason}"));
+    }
+    let outdated = members.iter().filter(|it| it["outdated_list"] == true);
+    let outdated = cell(&outdated.map(|it| it["id"].clone()).collect());
+    if !outdated.is_empty() {
+        let peers = cell(&object["peers"]);
+        print(format_args!(
+            "The peer list of {outdated} is outdated. Deploy this one before the next change of a list: {peers}"
+        ));
     }
     print(cell(&object["explanation"]));
 }

@@ -1,4 +1,4 @@
-//! `streamraft backup` and `streamraft transfer`.
+//! `streamraft backup`, `streamraft members` and `streamraft transfer`.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
@@ -15,7 +15,7 @@ use crate::cluster::{self, plain};
 use crate::settings::Settings;
 use crate::{Failure, print};
 
-/// The exit code of a backup or a transfer that has not succeeded.
+/// The exit code of a backup, a change or a transfer that has not succeeded.
 const UNSUCCESSFUL: u8 = 1;
 
 /// No percentage has been shown yet.
@@ -154,6 +154,32 @@ pub(crate) async fn transfer(settings: &Settings) -> Result<u8, Failure> {
         )),
         Ok(id) => print(format_args!("{} leads", plain(id))),
         Err(error) => return Ok(fail(error)),
+    }
+    Ok(0)
+}
+
+/// `action` is `add` or `remove`.
+pub(crate) async fn change_members(action: &str, settings: &Settings) -> Result<u8, Failure> {
+    let (is_json, admin) = (settings.is_on("json")?, cluster::admin(settings)?);
+    let member = settings.option("member").unwrap_or_default();
+    let (changed, outcome) = match action {
+        "add" => (admin.add_member(&member).await, "is a voter"),
+        _ => (
+            admin.remove_member(&member).await,
+            "is not a member, and can be stopped",
+        ),
+    };
+    if let Err(error) = changed {
+        return Ok(fail(error));
+    }
+    let peers = admin.status().await.ok().and_then(|it| it.peers);
+    if is_json {
+        print(format_args!("{:#}", json!({ "peers": peers })));
+        return Ok(0);
+    }
+    print(format_args!("{} {outcome}", plain(member)));
+    if let Some(peers) = peers {
+        print(format_args!("The peer list to deploy is {}", plain(peers)));
     }
     Ok(0)
 }

@@ -70,7 +70,7 @@ const PEERS: &[Row] = &[
 #[rustfmt::skip]
 const STATE: &[Row] = &[
     ("prefix", "PREFIX", "The prefix of the service's own variables, such as BANK for BANK_PEERS [default: detected]"),
-    ("peers", "LIST", "The service's peer list"),
+    ("peers", "LIST", "The service's peer list. One running node is enough"),
     ("peers-secret", "SECRET", "The peers' secret. As an option, it is visible in `ps`"),
     ("peers-secret-file", "FILE", "A file with that secret"),
     ("id", "ID", "The node whose certificate in --tls-dir is used, or the id of a node without a peer list"),
@@ -98,7 +98,7 @@ const WAIT: &[Row] = &[
 
 #[rustfmt::skip]
 const MONITORING: &[Row] = &[
-    ("check-job", "", "Exit with 4 if the job is failing or overdue"),
+    ("check-job", "", "Exit with 4 if the job is failing or overdue, or if the service stores no results"),
     ("overdue-after", "DURATION", "How long after its time a scheduled run must have ended [default: 1h]"),
 ];
 
@@ -138,6 +138,7 @@ Examples:
 
 For a replicated state, in the environment of its service:
   streamraft status
+  streamraft members add bank-3.bank:7000
   streamraft backup /backups/bank
   streamraft transfer
 
@@ -188,7 +189,8 @@ It writes nothing, and prints no secret. Run it where the replicas' ports are re
 
 The exit code describes the election. With --check-job, it is 4 if the job is failing or overdue, and 0 after a one-shot job that has
 succeeded. A job is failing if its last run has failed or was skipped. A --keep program recovers by running for a minute. A time is
-overdue until its run has ended, so choose an --overdue-after that is longer than a run.
+overdue until its run has ended, so choose an --overdue-after that is longer than a run. In a service that uses the library, only
+schedules and `run_once` store results. Without those, the job is unknown, and the exit code is 4 too.
 
 States and exit codes:
   0  leading              the leader answers
@@ -202,14 +204,17 @@ States and exit codes:
   1  unknown_leader       the replicas are waiting for one lifetime
   3  register_error       the register cannot be read
   3  register_silent      the register has not answered in time
-  4  (any state)          with --check-job: the job is failing or overdue
+  4  (any state)          with --check-job: the job is failing, overdue or unknown
   2  (no state)           a wrong option or setting
 
 Without a register, it shows the replicated state whose variables are in the environment, such as BANK_PEERS and BANK_PEERS_SECRET.
-That works without a majority, too. A node's RELEASE identifies its executable, and RULES are the newest that it implements.
-  0  leading              the leader answers, and all nodes are ready
+That works without a majority, too. A node's STATE is the size of its last snapshot, its RELEASE identifies its executable, and RULES
+are the newest that it implements.
+  0  leading              all nodes are ready, and any one of them can be restarted, unless it is the only one
+  1  not_redundant        there are two voters, only one may lead, or the voters are changing
+  1  partitioned          two running nodes cannot reach each other
   1  not_ready            a node is not ready
-  1  standby_silent       a node does not answer
+  1  node_silent          a node does not answer
   1  leader_silent        the leader does not answer
   1  no_leader            nobody leads
   1  no_majority          nobody leads, and too few voters answer: the output has the value for RECOVER_FROM
@@ -234,6 +239,19 @@ Exit codes:
   1  the backup has failed or was interrupted, or the inspected file is damaged
   2  a wrong option or setting
   125  the summary could not be written";
+
+const MEMBERS: &str = "\
+Examples (in the environment of the service, which has BANK_PEERS and BANK_PEERS_SECRET):
+  streamraft members add d=10.0.0.4:7000
+  streamraft members remove c
+
+Start a new node before you add it, with an empty disk and a list of itself and the members. No other node needs a restart, because the
+nodes store each other's addresses. To replace a node, add the new one, and remove the old one. Both commands are safe to repeat.
+
+Exit codes:
+  0  the change is confirmed, or was made before
+  1  the change was refused, or is not complete: the error says which
+  2  a wrong option or setting";
 
 const TRANSFER: &str = "\
 Examples (in the environment of the service, which has BANK_PEERS and BANK_PEERS_SECRET):
@@ -299,7 +317,7 @@ fn subcommand(name: &'static str, about: &'static str, details: &str) -> Command
 }
 
 /// The commands that only a replicated state has.
-fn state_commands() -> [Command; 2] {
+fn state_commands() -> [Command; 3] {
     let switch = |name: &'static str, help: &'static str| {
         let switch = Arg::new(name).long(name).help(help);
         switch.action(ArgAction::SetTrue)
@@ -327,12 +345,29 @@ fn state_commands() -> [Command; 2] {
     let about = "Move the leadership of a replicated state to another node";
     let transfer = subcommand("transfer", about, TRANSFER)
         .arg(successor.help("The next leader [default: the best successor]"));
-    [backup, transfer].map(|command| {
-        command
-            .args(arguments("Options", JSON))
-            .args(arguments("Options", WAIT_FOR_LEADER))
-            .args(arguments("Replicated state", STATE))
-    })
+    let member = |value| Arg::new("member").value_name(value).required(true);
+    let add = subcommand(
+        "add",
+        "Add a running node, and wait until it votes",
+        MEMBERS,
+    )
+    .arg(member("ID=HOST:PORT").help("The node, as in the peer list"));
+    let remove = subcommand("remove", "Remove a node, whether it runs or not", MEMBERS)
+        .arg(member("ID").help("The node"));
+    let [backup, transfer, add, remove] =
+        [backup, transfer, add, remove].map(|command: Command| {
+            command
+                .args(arguments("Options", JSON))
+                .args(arguments("Options", WAIT_FOR_LEADER))
+                .args(arguments("Replicated state", STATE))
+        });
+    let members = subcommand(
+        "members",
+        "Add or remove a node of a replicated state",
+        MEMBERS,
+    );
+    let members = members.subcommands([add, remove]).subcommand_required(true);
+    [members, backup, transfer]
 }
 
 pub(crate) fn command() -> Command {
@@ -368,7 +403,7 @@ pub(crate) fn command() -> Command {
     let about = "Create the empty value of a new service, so that its first start does not wait";
     let init = subcommand("init", about, INIT).arg(confirmation.action(ArgAction::SetTrue));
 
-    let about = "Runs a program on one machine at a time. The machines elect a leader through Postgres, S3 or Kubernetes";
+    let about = "Runs a program on one machine at a time, with a leader elected through Postgres, S3 or Kubernetes. Also operates a replicated state: its status, members, backups and leader";
     subcommand("streamraft", about, OVERVIEW)
         .bin_name("streamraft")
         .version(__cli::VERSION)

@@ -18,7 +18,7 @@ const REPLICA_WAIT: Duration = Duration::from_secs(2);
 /// How often the replicas are asked if the leader keeps changing meanwhile.
 const ATTEMPTS: usize = 3;
 
-/// The exit code of `--check-job` for a job that is failing or overdue.
+/// The exit code of `--check-job` for a job that is failing, overdue or unknown.
 const JOB_UNHEALTHY: u8 = 4;
 
 enum State {
@@ -97,7 +97,10 @@ pub(crate) async fn status(settings: &Settings) -> Result<u8, Failure> {
         return Err(invalid("name", problem).into());
     }
     let overdue_after = overdue_after.unwrap_or(DEFAULT_OVERDUE_AFTER);
-    let problem = (report.found.as_ref()).and_then(|(it, _)| health::problem(it, overdue_after));
+    let problem = report.found.as_ref().and_then(|(snapshot, answers)| {
+        let unknown = || health::unknown(snapshot).filter(|_| checks_job);
+        health::problem(snapshot, answers, overdue_after).or_else(unknown)
+    });
     let object = report.to_json(name.as_deref(), problem.as_ref());
     match is_json {
         true => print(format_args!("{object:#}")),
@@ -174,7 +177,7 @@ impl Report {
         let mut object = json!({
             "service": service, "state": state, "explanation": explanation,
             "leader": null, "standbys": [], "token": null, "lifetime_seconds": null, "schedules": [], "completed": null,
-            "job": null, "last_result": null, "older_result": null,
+            "workers": [], "job": null, "last_result": null, "older_result": null,
             "job_problem": problem.map(|(kind, explanation)| json!({ "kind": kind, "explanation": explanation })),
         });
         let Some((snapshot, answers)) = &self.found else {
@@ -189,6 +192,10 @@ impl Report {
         let standbys = record.members.iter();
         object["standbys"] = standbys
             .map(|it| replica(it, answers.connected.contains(it)))
+            .collect();
+        let workers = answers.overview.iter().flat_map(|it| &it.workers);
+        object["workers"] = workers
+            .map(|it| json!({ "id": it.id.id.as_str(), "shares": it.shares, "fit": it.is_fit }))
             .collect();
         // As in STREAMRAFT_TOKEN. JavaScript would round a number of this size.
         object["token"] = format!("{:020}", record.token).into();
@@ -275,6 +282,10 @@ fn print_table(object: &serde_json::Value) {
     rows("state", "state", &plain);
     rows("leader", "leader", &replica);
     rows("standby", "standbys", &replica);
+    rows("worker", "workers", &|it| {
+        let fit = if it["fit"] == true { "fit" } else { "unfit" };
+        format!("{}, {fit}, shares: {}", plain(&it["id"]), it["shares"])
+    });
     rows("token", "token", &plain);
     rows("lifetime", "lifetime_seconds", &|it| format!("{it}s"));
     rows("job", "job", &|it| match it["pattern"].is_string() {

@@ -243,7 +243,7 @@ impl<I: Id> Replication<I> {
     }
 
     /// Whether the membership is on this node's disk and on another one, so that an operator may act on it.
-    pub(in crate::raft) fn is_membership_safe(&self) -> bool {
+    pub(crate) fn is_membership_safe(&self) -> bool {
         self.is_saved() && self.election.is_membership_shared()
     }
 

@@ -13,7 +13,7 @@ use super::JobState;
 use crate::register::probe::BoxError;
 use crate::register::{Finding, Opened, Others, Tested, read_shared};
 use crate::register_election::progress::COMPLETED;
-use crate::register_election::{Message, Record, ReplicaId, Settings};
+use crate::register_election::{Message, Overview, Record, ReplicaId, Settings};
 use crate::replica::config::first_read::declare_new;
 use crate::replica::config::invalid_setting;
 use crate::replica::config::promise::promise_for_latency;
@@ -98,6 +98,8 @@ pub struct Answers {
     pub heartbeat: Option<(u64, u64)>,
     /// The leader's last operation on the register has failed.
     pub cannot_write: bool,
+    /// A leader of 0.3.0 sends none.
+    pub overview: Option<Overview<ReplicaId>>,
 }
 
 impl Inspector {
@@ -247,6 +249,9 @@ impl Inspector {
                     }
                     Ok((_, RegisterMessage::Election(Message::RegisterChecked(None)))) => {
                         answers.cannot_write = true;
+                    }
+                    Ok((_, RegisterMessage::Election(Message::Overview(overview)))) => {
+                        answers.overview = Some(*overview);
                     }
                     Ok(_) => {}
                     Err(error) => tracing::debug!("{error}"),

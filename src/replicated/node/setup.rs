@@ -8,6 +8,7 @@ use crate::replica::config::secret::name_secret;
 use crate::replica::config::{invalid_setting, parse};
 use crate::replica::service::{self, Backend, Service};
 use crate::replica::{ReplicaConfig, ReplicaError};
+use crate::replicated::address_book::AddressBook;
 use crate::replicated::backend::LogBackend;
 use crate::replicated::control::Control;
 use crate::replicated::remote::{Limits, OperatorServer, QueryFn, Server, contact};
@@ -72,8 +73,13 @@ impl UntypedNode {
                 probed.explain_unready(state),
             )
         };
-        let (control, orders) = Control::new(Box::new(probe), executable::release(of));
-        let admin = Admin::of_node(&cluster, (&me, orders.clone()), peers?, &parts.mesh);
+        let (control, orders) = Control::new(
+            Box::new(probe),
+            executable::release(of),
+            parts.directory.clone(),
+        );
+        let peers = peers?;
+        let admin = Admin::of_node(&cluster, (&me, orders.clone()), peers.clone(), &parts.mesh);
         let operators = OperatorServer::new(handle.clone(), orders, (me, leadership.clone()));
         handle.admin = Some(Arc::new(admin));
         let is_unlisted = parts.supervision.listed.is_empty();
@@ -83,7 +89,8 @@ impl UntypedNode {
             parts.mesh = parts.mesh.secret(secret);
         }
         (parts.mesh).admit_operators(operators.entrance(), &parts.supervision.listed);
-        let supervisor = Supervisor::new(parts.supervision, &mut raft);
+        let book = AddressBook::open(&parts.directory, peers);
+        let supervisor = Supervisor::new(parts.supervision, book, &mut raft);
         let node = raft.connect(parts.mesh);
         let node = node.map_err(|error| name_secret(error, secret_setting))?;
         if let Some(address) = node.transport().local_addr().filter(|_| is_unlisted) {

@@ -1,33 +1,33 @@
-//! [`Admin`]: the status, backups and transfers, for a program that does not know the state's type.
+//! [`Admin`]: the status, members, backups and transfers, for a program that does not know the state's type.
 //!
 //! Operators speak the [client protocol](super), with one request on each connection. They connect to the port for peers, so a service
-//! needs no further listener, and its peer list has all addresses.
+//! needs no further listener, and any node tells them the other addresses.
 
 mod backup;
 pub(in crate::replicated) mod contact;
 mod fuzz;
 mod link;
+mod members;
+mod report;
 mod server;
 mod settings;
 mod status;
+mod survey;
 mod transfer;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use tokio::time::timeout;
-
 use self::link::Link;
 use crate::replicated::untyped::{DEFAULT_TIMEOUT, MAX_TIMEOUT};
 use crate::replicated::{ReplicatedHandle, RequestError, StateMachine};
+use crate::transport::OperatorDialer;
 use crate::types::id::NodeId;
 
 pub use fuzz::__decode_messages;
+pub(in crate::replicated) use report::{Details, Report};
 pub(in crate::replicated) use server::{OperatorServer, own_report};
-pub(in crate::replicated) use status::Report;
 pub use status::{ClusterStatus, MemberStatus, Role};
 pub use transfer::TransferError;
 
@@ -37,8 +37,8 @@ const STATUS_WAIT: Duration = Duration::from_millis(1_500);
 /// The pause before the nodes are asked again for a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Shows, backs up and hands over a replicated state from another process. It does not need the state's type, and the service needs no
-/// code for it. The commands `streamraft status`, `backup` and `transfer` make these calls.
+/// Shows, resizes, backs up and hands over a replicated state from another process. It does not need the state's type, and the service
+/// needs no code for it. The commands `streamraft status`, `members`, `backup` and `transfer` make these calls.
 ///
 /// ```no_run
 /// use streamraft::replicated::Admin;
@@ -53,7 +53,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// # Ok(()) }
 /// ```
 ///
-/// It connects to the addresses in the peer list, and proves what a peer proves: the peers' secret, or the certificate of a listed node.
+/// It needs the address of one running node, which tells it the others. It proves what a peer proves: the peers' secret, or the
+/// certificate of a member.
 /// So a cluster without either admits every operator that reaches it, as it admits every peer. A node without a peer list stores its
 /// address and a random secret in its data directory, for its own user. A single node with a fixed port needs a secret or certificates.
 /// With [the clients' secret](Self::for_clients), only the status is available.
@@ -63,17 +64,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct Admin {
     service: Arc<str>,
     links: Arc<[Link]>,
+    /// `None` with the clients' secret.
+    dialer: Option<Arc<OperatorDialer>>,
     timeout: Option<Duration>,
     progress: Option<Arc<dyn Fn(u64, u64) + Send + Sync>>,
 }
 
 /// The report of the node behind a link, or the reason why there is none.
-type Answer<'a> = (&'a Link, Result<Report, String>);
+type Answer = (Link, Result<Report, String>);
 
 impl Admin {
     /// Returns an `Admin` with another time limit. A [status](Self::status) waits that long for a silent node, instead of 1.5 s. The
     /// other calls wait that long for a leader, or for a node that has fallen silent, instead of 10 s. No limit applies while a node
-    /// drains its job, or encodes or sends a backup.
+    /// drains its job, catches up, or encodes or sends a backup.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
@@ -112,39 +115,14 @@ impl Admin {
     fn search_time(&self) -> Duration {
         (self.timeout() / 4).max(STATUS_WAIT)
     }
-
-    /// Asks all nodes, until one of them `is_wanted`. Fails if none answers.
-    async fn survey(
-        &self,
-        wait: Duration,
-        is_wanted: impl Fn(&Report) -> bool,
-    ) -> Result<Vec<Answer<'_>>, String> {
-        let silent = format!(
-            "no answer within {wait:?}: the node may be frozen or cut off, or this may be another one of its ports"
-        );
-        let mut answers = Vec::from_iter(self.links.iter().map(|it| (it, Err(silent.clone()))));
-        let mut asking = FuturesUnordered::new();
-        for (link, answer) in &mut answers {
-            asking.push(async {
-                *answer = link.report(&self.service).await;
-                answer.as_ref().is_ok_and(&is_wanted)
-            });
-        }
-        let _ = timeout(wait, async { while asking.next().await == Some(false) {} }).await;
-        drop(asking);
-        match reports(&answers).next() {
-            Some(_) => Ok(answers.clone()),
-            None => Err(format!("no node has answered: {}", failures(&answers))),
-        }
-    }
 }
 
-fn reports<'a>(answers: &'a [Answer<'a>]) -> impl Iterator<Item = (&'a Link, &'a Report)> {
-    (answers.iter()).filter_map(|(link, answer)| Some((*link, answer.as_ref().ok()?)))
+fn reports(answers: &[Answer]) -> impl Iterator<Item = (&Link, &Report)> {
+    (answers.iter()).filter_map(|(link, answer)| Some((link, answer.as_ref().ok()?)))
 }
 
 /// Why nodes have not answered. Those with the same cause are named together.
-fn failures(answers: &[Answer<'_>]) -> String {
+fn failures(answers: &[Answer]) -> String {
     let mut causes: Vec<(String, &String)> = Vec::new();
     for (link, answer) in answers {
         let Err(cause) = answer else { continue };
@@ -158,7 +136,7 @@ fn failures(answers: &[Answer<'_>]) -> String {
 }
 
 /// Explains why a call that needs a leader has found none.
-fn no_leader(answers: &[Answer<'_>]) -> String {
+fn no_leader(answers: &[Answer]) -> String {
     let named = reports(answers).find_map(|(_, it)| it.leader.as_ref());
     let problem = match named {
         Some(leader) => format!("the leader {leader} does not answer"),

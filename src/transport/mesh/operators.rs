@@ -11,6 +11,8 @@
 //!
 //! Absent here: what is said on an admitted connection.
 
+use std::sync::Arc;
+
 use bytes::Buf;
 use futures_util::StreamExt;
 use serde::Serialize;
@@ -25,7 +27,7 @@ use super::secret::Secrets;
 use super::settings::MeshSettings;
 use super::sockets::Io;
 use super::tls::Authenticator;
-use super::{ClientSocket, MeshBuilder, peek, system};
+use super::{ClientSocket, Mesh, MeshBuilder, peek, system};
 use crate::codec::{CodecError, Greeted, Hello, HelloCodec, Wire};
 use crate::types::id::{Id, NodeId};
 
@@ -68,6 +70,20 @@ impl MeshBuilder {
     pub(crate) fn has_credentials(&self) -> bool {
         let secrets = self.settings.secrets();
         self.settings.tls.is_some() || secrets.is_some_and(|it| !it.allows_plain())
+    }
+}
+
+impl<M: Wire> Mesh<NodeId, M> {
+    /// Accepts the certificates of this node and of its current peers from operators.
+    pub(crate) fn admit_operators_of_peers(&mut self) {
+        let ids = self
+            .peers()
+            .map(|(id, _)| id)
+            .chain([&self.hello().node_id]);
+        let ids = ids.cloned().collect();
+        if let Some(gate) = &mut Arc::make_mut(&mut self.settings).operators {
+            gate.listed = ids;
+        }
     }
 }
 

@@ -159,7 +159,8 @@ fn notes() -> [Note; 6] {
 
 #[test]
 fn a_later_release_can_add_a_field_to_each_note() {
-    for note in notes() {
+    let data = "list".into();
+    for note in notes().into_iter().chain([Note::Roster { data }]) {
         let mut bytes = note.encode().to_vec();
         // A map of one entry has the name of the kind, and then the map of its fields.
         let fields = 2 + usize::from(bytes[1] & 0x1f);

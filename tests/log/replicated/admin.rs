@@ -1,5 +1,6 @@
 //! The status, backups and transfers, from a handle and from an `Admin`. `tests/registers` has the command, with real processes.
 
+mod members;
 mod sample;
 mod transfers;
 mod turns;
@@ -192,12 +193,12 @@ async fn a_backup_reports_its_progress_and_needs_more_than_the_clients_secret() 
 }
 
 #[tokio::test]
-async fn only_the_certificate_of_a_listed_node_admits_an_operator() {
-    let (site, mut params) = (Site::new(&["a", "b"]), CertificateParams::default());
+async fn only_the_certificate_of_a_listed_or_added_node_admits_an_operator() {
+    let (site, mut params) = (Site::new(&["a", "b", "c"]), CertificateParams::default());
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     fs::write(site.folder.join("ca.pem"), ca.pem()).unwrap();
-    for id in ["a", "b", "shop"] {
+    for id in ["a", "b", "c", "shop"] {
         let (params, key) = (
             CertificateParams::new([id.to_owned()]),
             KeyPair::generate().unwrap(),
@@ -206,7 +207,14 @@ async fn only_the_certificate_of_a_listed_node_admits_an_operator() {
         fs::write(site.folder.join(format!("{id}.pem")), certificate.pem()).unwrap();
         fs::write(site.folder.join(format!("{id}.key")), key.serialize_pem()).unwrap();
     }
-    let config = |id| site.config(id).tls_dir(&*site.folder);
+    let listing = |id, count| {
+        let peers = site.ports[..count]
+            .iter()
+            .map(|(id, port)| format!("{id}={}", port.address()));
+        let config = ReplicaConfig::new("bank", peers, &*site.folder).id(id);
+        config.new_cluster("always").tls_dir(&*site.folder)
+    };
+    let config = |id| listing(id, 2);
     let [a, _] = ["a", "b"].map(|id| start(node(config(id))));
     ready(&a).await;
     let file = site.folder.join("backup");
@@ -218,6 +226,13 @@ async fn only_the_certificate_of_a_listed_node_admits_an_operator() {
         "{error}"
     );
     admin(config("a")).backup(&file).await.unwrap();
+
+    start(node(listing("c", 3)));
+    admin(config("c")).status().await.unwrap_err();
+    let entry = format!("c={}", site.ports[2].1.address());
+    a.add_member(&entry).await.unwrap();
+    let status = admin(config("c")).status().await.unwrap();
+    assert_eq!(status.members.iter().filter(|it| it.answers).count(), 3);
 }
 
 #[tokio::test]

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use streamraft::Message;
 use streamraft::raft::{LogLimits, LogStoreError, Raft, RaftMessage};
 use streamraft::replicated::{ReplicatedHandle, RequestError, StateMachine};
+use streamraft::{Config, Message};
 
 use super::{Bank, Command, deposit, pad, restart, short_log, start, three};
 use crate::ms;
@@ -354,6 +354,43 @@ async fn another_node_may_restart_as_soon_as_a_node_that_removes_dead_voters_is_
         group.until(ready).await;
         group.nodes.remove(&next);
         assert_eq!(group.until(bank.write(deposit(1))).await, Ok(2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_an_edited_list_is_ready_once_the_new_node_votes_or_is_gone() {
+    for is_gone in [false, true] {
+        let (mut group, [leader, id, dead], [bank, ..]) = three::<Bank>(short_log()).await;
+        group.until(bank.write(deposit(1))).await.unwrap();
+        group.nodes.remove(&dead);
+        let listed = |me| {
+            Config::with_id(me, [leader, id, 4])
+                .unwrap()
+                .seed(me)
+                .election_timeout(ms(150))
+                .heartbeat_interval(ms(40))
+        };
+        let launch = |group: &mut Group, me, store| {
+            let node = Raft::new(listed(me), short_log(), store).unwrap();
+            group.nodes.insert(me, node);
+            start::<Bank>(group, me)
+        };
+        launch(&mut group, 4, Troubled::default());
+        group.starved = Some(4);
+        let store = group.nodes.remove(&id).unwrap().into_store();
+        let edited = launch(&mut group, id, store);
+        group.run(ms(15_000)).await;
+        assert_eq!(group.nodes[&id].state().learners(), [4]);
+        assert!(edited.is_caught_up() && !edited.is_ready() && bank.is_ready());
+        if is_gone {
+            group.nodes.remove(&4);
+            let node = group.nodes.get_mut(&id).unwrap();
+            node.on_receive(4, RaftMessage::Election(Message::disconnected(false)));
+        }
+        group.starved = None;
+        group.run(ms(3_000)).await;
+        assert!(edited.is_ready());
+        assert_eq!(group.nodes[&id].state().voters().contains(&4), !is_gone);
     }
 }
 

@@ -1,15 +1,17 @@
 //! `status`, `backup` and `transfer` for a replicated state whose nodes are processes.
 
+mod members;
 mod service;
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use serde_json::Value;
+use streamraft::replicated::RemoteClient;
 use support::until;
 use tokio::runtime::Runtime;
 
-use self::service::{CLIENT_SECRET, IDS, PEERS_SECRET, Service, leader, member, others};
+use self::service::{CLIENT_SECRET, IDS, Notes, PEERS_SECRET, Service, leader, member, others};
 
 /// Sets its flag even if the test panics, so that the writer ends.
 struct SetOnDrop<'a>(&'a AtomicBool);
@@ -20,27 +22,30 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Runs `task` while a client writes. It gets a function that returns how many notes the last acknowledged write has left.
-fn under_load<T>(service: &Service, task: impl FnOnce(&dyn Fn() -> usize) -> T) -> T {
-    let (is_done, count, client) = (
-        AtomicBool::new(false),
-        AtomicUsize::new(0),
-        service.client(),
-    );
-    std::thread::scope(|scope| {
+/// Runs `task` while a client writes. It gets a function that returns how many notes the last acknowledged write has left. Also
+/// returns the number of acknowledged writes.
+fn under_load<T>(
+    client: &RemoteClient<Notes>,
+    task: impl FnOnce(&dyn Fn() -> usize) -> T,
+) -> (T, usize) {
+    let (is_done, count) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let mut writes = 0;
+    let output = std::thread::scope(|scope| {
         scope.spawn(|| {
             Runtime::new().unwrap().block_on(async {
                 while !is_done.load(SeqCst) {
                     // The first notes make the state larger than one chunk of a backup.
                     let len = if count.load(SeqCst) < 10 { 100_000 } else { 1 };
                     count.store(client.write("x".repeat(len)).await.unwrap(), SeqCst);
+                    writes += 1;
                 }
             });
         });
         let _done = SetOnDrop(&is_done);
         until(|| count.load(SeqCst) > 10);
         task(&|| count.load(SeqCst))
-    })
+    });
+    (output, writes)
 }
 
 fn count_notes(service: &Service) -> usize {
@@ -73,7 +78,7 @@ fn find_lagging_node(service: &Service, slow: &str) {
 #[test]
 fn a_backup_that_is_streamed_through_gzip_under_load_restores() {
     let (mut service, _) = Service::founded();
-    let (before, after) = under_load(&service, |count| {
+    let ((before, after), _) = under_load(&service.client(), |count| {
         let before = count();
         let line = "{ $S backup - --wait 120s 2>summary; echo $? >code; } | gzip >bank.gz";
         assert_eq!(service.shell.expect(&service.in_pod(line), 0, ""), "");
@@ -105,7 +110,7 @@ fn a_backup_that_is_streamed_through_gzip_under_load_restores() {
 #[test]
 fn only_complete_output_is_a_success_and_a_signal_leaves_no_part() {
     let (service, _) = Service::founded();
-    under_load(&service, |_| ());
+    under_load(&service.client(), |_| ());
     let expect = |line: &str, code, text| service.shell.expect(&service.in_pod(line), code, text);
     service.eventually(
         &service.in_pod("$S status --json >/dev/full"),
@@ -140,7 +145,7 @@ fn only_complete_output_is_a_success_and_a_signal_leaves_no_part() {
 }
 
 fn back_up_and_restore(service: &mut Service) {
-    let (before, output, after) = under_load(service, |count| {
+    let ((before, output, after), _) = under_load(&service.client(), |count| {
         let before = count();
         let line = service.in_pod("$S backup nightly --json --wait 120s 2>backup.log");
         let output = service.shell.expect(&line, 0, "");
@@ -246,7 +251,7 @@ fn a_frozen_node_is_named_and_hinders_neither_a_backup_nor_a_transfer() {
     let (service, first) = Service::founded();
     let [frozen, healthy] = others(first);
     service.signal(frozen, "STOP");
-    let status = service.await_status("standby_silent", |it| member(it, healthy)["ready"] == true);
+    let status = service.await_status("node_silent", |it| member(it, healthy)["ready"] == true);
     let reason = member(&status, frozen)["reason"].as_str().unwrap();
     assert!(reason.contains("no answer within 1.5s"), "{reason}");
     service.eventually(&service.in_pod("$S backup nightly"), 0, "checksum");
@@ -273,7 +278,12 @@ fn the_clients_secret_allows_only_the_status() {
     service.eventually(&with_options("status", "bank", PEERS_SECRET), 0, "leading");
     let line = with_options("status", "shop", PEERS_SECRET);
     service.eventually(&line, 3, "belongs to the service \"bank\"");
-    for (command, code) in [("status", 3), ("backup stolen", 1), ("transfer", 1)] {
+    for (command, code) in [
+        ("status", 3),
+        ("backup stolen", 1),
+        ("transfer", 1),
+        ("members remove a --wait 100ms", 1),
+    ] {
         let line = with_options(command, "bank", CLIENT_SECRET);
         let output = service.eventually(&line, code, "does not accept the secret");
         assert!(!output.contains(CLIENT_SECRET), "{output}");

@@ -1,10 +1,12 @@
 //! The last result of a job is stored in the register, and `status` reports it.
 
 use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use streamraft::register_election::{Record, ReplicaId};
+use streamraft::{Replica, ReplicaConfig};
 use support::postgres::Server;
 use support::sample::sample;
 
@@ -311,4 +313,41 @@ fn failures_and_a_recovery_are_explained() {
         record.more.insert("result".to_owned(), result.to_string());
     });
     shell.expect(CHECK, 1, "exit code 1, and the program has recovered");
+}
+
+#[test]
+fn a_library_service_is_never_healthy_by_default_and_shows_its_shares() {
+    let shell = Shell::initialized();
+    let register = format!("file:{}", shell.folder.join("job").display());
+    let config = ReplicaConfig::with_register("job", &register).id("a");
+    let mut replica = Replica::new(config.listen("127.0.0.1:0").address("127.0.0.1")).unwrap();
+    let is_broken = AtomicBool::new(false);
+    let shares = replica.shares(4).unwrap();
+    let work = shares.try_each(async |number, mut term| {
+        while term.tick(Duration::from_millis(10)).await {
+            if number == 0 && is_broken.load(Relaxed) {
+                return Err("the table is missing".into());
+            }
+        }
+        Ok(())
+    });
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let _stop = stop;
+            let expect = |code, line: &str, text: &str| {
+                until(|| match shell.run(line) {
+                    (found, output) if found == code && output.contains(text) => Ok(()),
+                    found => Err(format!("{line}: {found:?}")),
+                });
+            };
+            expect(0, "$S status --name job", ", fit, shares: 4");
+            expect(4, CHECK, "stores no results");
+            is_broken.store(true, Relaxed);
+            expect(4, CHECK, "The work of 1 of the shares is failing");
+            expect(0, "$S status --name job", ", unfit, shares: ");
+        });
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(replica.run(work, stopped)).unwrap();
+    });
 }

@@ -1,10 +1,11 @@
-//! A service with a peer list, which `run` builds with both releases. Its argument is `replica`, `replicated` or the address of a node.
-//! The first two run a node, which prints a line for each round of its job. The last adds 1 to the counter, and prints what it then reads.
+//! A service with a peer list, which `run` builds with both releases. Its argument is `replica`, `replicated`, `members` or the address of a
+//! node. The first two run a node, which prints a line for each round of its job. `members` tries to add and remove the node `a`, and prints
+//! the results and the status. The last adds 1 to the counter, and prints what it then reads.
 
 use std::error::Error;
 use std::time::{Duration, UNIX_EPOCH};
 
-use streamraft::replicated::{Queryable, RemoteClient, Replicated, StateMachine};
+use streamraft::replicated::{Admin, Queryable, RemoteClient, Replicated, StateMachine};
 use streamraft::{Leadership, Replica};
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -46,6 +47,15 @@ impl<'a, R, F: Fn(&'a str, [&'a str; 1], &'a str) -> R> Connect<'a, [(); 3], R> 
     }
 }
 
+/// Lets the earlier release compile. In the newer one, the methods of `Admin` take precedence.
+#[allow(dead_code)]
+trait Members {
+    async fn add_member(&self, _: &str) {}
+    async fn remove_member(&self, _: &str) {}
+}
+
+impl Members for Admin {}
+
 fn job(view: Leadership) -> impl Future<Output = ()> {
     view.clone().each(async move |mut term| {
         while term.tick(Duration::from_millis(5)).await {
@@ -73,6 +83,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
             let node = Replicated::<Counter>::from_env("ORDERS")?.serve_queries();
             let job = job(node.leadership());
             node.run(job, Replica::stop_signal()).await?;
+        }
+        "members" => {
+            let admin = Admin::from_env("ORDERS")?.with_timeout(Duration::from_secs(120));
+            let peers = std::env::var("ORDERS_PEERS")?;
+            let first = peers.split(',').next().ok_or("no peers")?;
+            println!("{:?}", admin.add_member(first).await);
+            println!("{:?}", admin.remove_member("a").await);
+            println!("{:?}", admin.status().await?);
         }
         address => {
             let secret = std::env::var("ORDERS_CLIENT_SECRET")?;

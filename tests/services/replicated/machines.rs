@@ -8,8 +8,8 @@ use std::rc::Rc;
 
 use futures::channel::oneshot;
 use futures::future::join;
-use streamraft::ReplicaConfig;
 use streamraft::replicated::{Admin, RemoteClient, Replicated};
+use streamraft::{Leadership, ReplicaConfig};
 use support::folder::Folder;
 use support::reserved_port::ReservedPort;
 use support::{PATIENCE, until};
@@ -43,6 +43,8 @@ struct Ports {
 pub(super) struct Machines {
     pub(super) folder: Folder,
     ports: BTreeMap<u64, Ports>,
+    /// The port of the node that operators add and remove.
+    spare: ReservedPort,
     /// The proxy through which a host reaches a port.
     proxies: RefCell<BTreeMap<(u64, SocketAddr), SocketAddr>>,
 }
@@ -56,6 +58,7 @@ impl Machines {
         Self {
             folder: Folder::new(),
             ports: (1..=size).map(|id| (id, ports())).collect(),
+            spare: ReservedPort::new().unwrap(),
             proxies: RefCell::default(),
         }
     }
@@ -87,6 +90,25 @@ impl Machines {
         let process = Process::new(id, pid, release, view.clone(), stop);
         process.exited.set(Some(exited));
         world.launch(process, view);
+    }
+
+    /// Starts a node that never leads, has no faults and is in no other list. Returns its entry for a list, and its view.
+    pub(super) fn start_spare(&self, world: &Rc<World>) -> (String, Leadership) {
+        let id = (world.size + 1).to_string();
+        let entry = format!("{id}={}", self.spare.address());
+        let first = self.proxy(world, (OUTSIDE, 1), self.ports[&1].peers.address());
+        let config = ReplicaConfig::new(
+            SERVICE,
+            [&entry, &format!("1={first}")],
+            self.directory(&id),
+        );
+        let config = config.id(id).peers_secret(PEERS_SECRET).promise(ms(300));
+        let node = Replicated::<Registers>::new(config.can_lead(false)).unwrap();
+        let view = node.leadership();
+        world.executor.spawn(None, async move {
+            node.run(pending::<()>(), pending::<()>()).await.unwrap();
+        });
+        (entry, view)
     }
 
     pub(super) fn admin(&self, world: &Rc<World>) -> Admin {

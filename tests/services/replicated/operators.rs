@@ -1,4 +1,5 @@
-//! The course of a run on real hosts: during random faults, operators ask for the status, fetch backups and move the leader.
+//! The course of a run on real hosts: during random faults, operators ask for the status, fetch backups, move the leader, and add and
+//! remove a node.
 //!
 //! Each call is made by an `Admin`, or by the handle of a random node. It may fail, but what it returns must be true. Once the faults
 //! have ended, each kind of call must succeed. No check depends on the speed of the machine.
@@ -13,8 +14,8 @@ use std::task::Poll;
 
 use futures::future::{Either, join_all, select};
 use futures::{FutureExt, join, poll};
-use streamraft::ReplicaConfig;
 use streamraft::replicated::{Admin, ClusterStatus, Replicated, ReplicatedHandle};
+use streamraft::{Leadership, ReplicaConfig};
 use support::{PATIENCE, until_async};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -22,7 +23,7 @@ use super::callers::call;
 use super::machines::{Machines, SERVICE};
 use super::ms;
 use super::order::Began;
-use super::process::number;
+use super::process::{View, number};
 use super::releases::Handle;
 use super::script::{Fault, catch_up, cause_faults};
 use super::state::Registers;
@@ -59,6 +60,7 @@ pub(super) async fn run(world: Rc<World>) {
         machines,
         admin: machines.admin(&world),
         backups: RefCell::default(),
+        spare: machines.start_spare(&world),
     };
     let course = async {
         for _ in 0..ROUNDS {
@@ -74,12 +76,21 @@ pub(super) async fn run(world: Rc<World>) {
         repeat(&world, 100, async || drop(operator.status().await)),
         repeat(&world, 300, async || drop(operator.back_up().await)),
         repeat(&world, 600, async || drop(operator.transfer().await)),
+        repeat(&world, 300, async || drop(
+            operator.change(world.chance(500)).await
+        )),
     );
+    for adds in [true, false] {
+        until_async(PATIENCE, async || operator.change(adds).await).await;
+    }
     until_async(PATIENCE, async || operator.transfer().await).await;
     until_async(PATIENCE, async || operator.back_up().await).await;
     until_async(PATIENCE, async || {
         let status = operator.status().await?;
-        let is_healthy = status.leader.is_some() && status.members.iter().all(|it| it.is_ready);
+        let is_healthy = status.leader.is_some()
+            && status.restart_risk.is_none()
+            && status.members.len() as u64 == world.size
+            && status.members.iter().all(|it| it.reason.is_none());
         (is_healthy.then_some(())).ok_or_else(|| format!("{status:?}"))
     })
     .await;
@@ -102,6 +113,7 @@ struct Operator<'a> {
     admin: Admin,
     /// A copy of each backup that has succeeded.
     backups: RefCell<Vec<(Began, PathBuf)>>,
+    spare: (String, Leadership),
 }
 
 impl Operator<'_> {
@@ -141,7 +153,8 @@ impl Operator<'_> {
                 "node {id} has led throughout: {status:?}"
             );
         }
-        if let Some(id) = named {
+        // The spare node can only stand in.
+        if let Some(id) = named.filter(|id| *id <= world.size) {
             let history = world.process(id).history.get();
             let is_true = match has_answered(id) {
                 // A view shows a won election only once the node has saved it.
@@ -179,6 +192,35 @@ impl Operator<'_> {
             "the transfer to node {successor} has succeeded, but that node has not led"
         );
         world.count(Event::Transfer);
+        Ok(())
+    }
+
+    /// Adds or removes the spare node.
+    async fn change(&self, adds: bool) -> Result<(), String> {
+        let (world, (entry, view)) = (self.world, &self.spare);
+        let (id, admin) = (world.size + 1, self.admin.with_timeout(ms(3_000)));
+        let changed = match (adds, self.any_handle()) {
+            (true, Some(handle)) => handle.add_member(entry).await,
+            (true, None) => admin.add_member(entry).await,
+            (false, Some(handle)) => handle.remove_member(&id.to_string()).await,
+            (false, None) => admin.remove_member(&id.to_string()).await,
+        };
+        changed.map_err(|error| {
+            world.count(Event::ChangeFailed);
+            error.to_string()
+        })?;
+        tracing::info!(adds, "operator: has changed the members");
+        // A view shows only what its node has saved, and a restarted node has saved at least as much.
+        let views = (1..=world.size).map(|it| world.process(it).leadership.voters());
+        let agreeing = views
+            .chain([View::voters(view)])
+            .filter(|it| it.contains(&id) == adds);
+        let voters = world.size + u64::from(adds);
+        assert!(
+            agreeing.count() as u64 > voters / 2,
+            "no majority has a change that has succeeded"
+        );
+        world.count(Event::Change);
         Ok(())
     }
 

@@ -64,6 +64,8 @@ pub(super) enum Event {
     Rollback,
     Backup,
     BackupFailed,
+    Change,
+    ChangeFailed,
     RemoteChange,
     RemoteWatcherFailed,
     Status,

@@ -24,6 +24,7 @@ use crate::replicated::remote::patience::Patience;
 use crate::replicated::{BackupInfo, RequestError};
 use crate::runtime::blocking;
 use crate::transport::ClientSocket;
+use crate::types::id::NodeId;
 
 /// The bytes go to the thread that writes the file in chunks of this size, and this many chunks can wait for it.
 const CHUNK_LEN: u64 = 256 << 10;
@@ -132,7 +133,7 @@ impl Admin {
                 Freshness::Stale => vec![self.stale_node(node).await.map_err(io::Error::other)?],
             };
             for link in nodes {
-                let cause = match self.fetch(link, &writer).await {
+                let cause = match self.fetch(&link, &writer).await {
                     Ok(info) => return Ok(info),
                     Err(Failure::Final(error)) => return Err(error),
                     Err(Failure::OfNode(cause)) => format!("{link}: {cause}"),
@@ -158,7 +159,7 @@ impl Admin {
     }
 
     /// The nodes to try. If there are none at the moment, it adds the cause.
-    async fn best_nodes(&self, causes: &mut Vec<String>) -> io::Result<Vec<&Link>> {
+    async fn best_nodes(&self, causes: &mut Vec<String>) -> io::Result<Vec<Link>> {
         let is_best = |it: &Report| it.unready.is_none() && it.leader.is_some() && !it.is_leader();
         let answers = self.survey(self.search_time(), is_best).await;
         let mut answers = answers.map_err(io::Error::other)?;
@@ -173,18 +174,28 @@ impl Admin {
             Ok(it) => (2, !it.is_leader()),
         });
         let cluster = Cluster::of(&answers);
-        let is_ours = |it: &&Answer<'_>| !it.1.as_ref().is_ok_and(|it| cluster.is_foreign(it));
-        Ok(answers.iter().filter(is_ours).map(|it| it.0).collect())
+        let is_ours = |it: &&Answer| !it.1.as_ref().is_ok_and(|it| cluster.is_foreign(it));
+        Ok(answers
+            .iter()
+            .filter(is_ours)
+            .map(|it| it.0.clone())
+            .collect())
     }
 
     /// The named node, or else the one with the most recent state.
-    async fn stale_node(&self, node: Option<&str>) -> Result<&Link, String> {
-        if let Some(node) = node.map(tidy) {
-            let is_named = |it: &&Link| it.id().is_some_and(|id| id.as_str() == node);
-            let unlisted = || format!("{node:?} is not in the peer list: choose a listed node");
-            return self.links.iter().find(is_named).ok_or_else(unlisted);
+    async fn stale_node(&self, node: Option<&str>) -> Result<Link, String> {
+        let node = node.map(tidy);
+        let is_named = |id: &NodeId| Some(id.as_str()) == node;
+        let answers = self.survey(self.search_time(), |it| is_named(&it.id)).await;
+        if let Some(node) = node {
+            // The operator's own address also serves for a node that is slow, or was removed.
+            let links = answers.iter().flatten().rev().map(|(link, _)| link);
+            let mut links = links.chain(&*self.links);
+            let link = links.find(|it| it.id().is_some_and(is_named)).cloned();
+            return link
+                .ok_or_else(|| format!("{node:?} is not in the peer list: choose a listed node"));
         }
-        let answers = self.survey(self.search_time(), |_| false).await?;
+        let answers = answers?;
         let cluster = Cluster::of(&answers);
         // A node whose state differs from that of a majority is not ready, however much it has applied.
         let rank = |it: &Report| (!cluster.is_foreign(it), it.unready.is_none(), it.applied);
@@ -195,9 +206,7 @@ impl Admin {
                 failures(&answers)
             );
         }
-        let id = best.and_then(|(link, _)| link.id());
-        let link = self.links.iter().find(|it| it.id() == id);
-        link.ok_or_else(|| failures(&answers))
+        (best.map(|(link, _)| link.clone())).ok_or_else(|| failures(&answers))
     }
 
     async fn fetch(&self, link: &Link, writer: &Arc<BackupWriter>) -> Result<BackupInfo, Failure> {

@@ -4,6 +4,7 @@ use super::backup::Announcement;
 use super::link::Link;
 use super::settings::dialer;
 use super::{ClusterStatus, Report, no_leader};
+use crate::replicated::members::Progress;
 use crate::replicated::remote::{Response, decode_request, frame};
 use crate::transport::Mesh;
 use crate::types::id::NodeId;
@@ -16,15 +17,16 @@ pub fn __decode_messages(mut bytes: &[u8]) -> Option<ClusterStatus> {
     let _ = postcard::from_bytes::<Response>(bytes).map(Response::into_frame);
     let _ = postcard::from_bytes::<Announcement>(bytes);
     let _ = postcard::from_bytes::<NodeId>(bytes);
+    let _ = postcard::from_bytes::<Progress>(bytes);
     let mut reports = Vec::new();
-    while let Ok((report, rest)) = postcard::take_from_bytes::<Report>(bytes) {
+    while let Some((report, rest)) = Report::decode(bytes) {
         reports.push(report);
         bytes = rest;
     }
     let dialer = dialer(&Mesh::builder("", reports.first()?.id.clone()));
     let link = |it: &Report| Link::Peer(it.id.clone(), String::new(), dialer.clone());
     let links = Vec::from_iter(reports.iter().map(link));
-    let answers = Vec::from_iter(links.iter().zip(reports.into_iter().map(Ok)));
+    let answers = Vec::from_iter(links.into_iter().zip(reports.into_iter().map(Ok)));
     no_leader(&answers);
     Some(ClusterStatus::new(&answers))
 }

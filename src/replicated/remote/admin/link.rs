@@ -18,10 +18,13 @@ use crate::replicated::untyped::MAX_TIMEOUT;
 use crate::transport::{ClientSecret, ClientSocket, DialError, Mesh, OperatorDialer};
 use crate::types::id::NodeId;
 
+#[derive(Clone)]
 pub(super) enum Link {
     /// The node in this process, with its address in the peer list.
     Local(NodeId, Option<String>, ControlHandle),
     Peer(NodeId, String, Arc<OperatorDialer>),
+    /// A member at an address that another node has reported.
+    Learned(NodeId, String, Arc<OperatorDialer>),
     /// A node without a peer list, with the directory that has its [`contact`] file.
     Single(NodeId, PathBuf, Arc<OperatorDialer>),
     /// An address for clients, which may lead to any node.
@@ -31,7 +34,10 @@ pub(super) enum Link {
 impl Link {
     pub(super) fn id(&self) -> Option<&NodeId> {
         match self {
-            Self::Local(id, ..) | Self::Peer(id, ..) | Self::Single(id, ..) => Some(id),
+            Self::Local(id, ..)
+            | Self::Peer(id, ..)
+            | Self::Learned(id, ..)
+            | Self::Single(id, ..) => Some(id),
             Self::Client(..) => None,
         }
     }
@@ -39,9 +45,15 @@ impl Link {
     pub(super) fn address(&self) -> Option<&str> {
         match self {
             Self::Local(_, address, _) => address.as_deref(),
-            Self::Peer(_, address, _) | Self::Client(address, _) => Some(address),
+            Self::Peer(_, address, _) | Self::Learned(_, address, _) | Self::Client(address, _) => {
+                Some(address)
+            }
             Self::Single(..) => None,
         }
+    }
+
+    pub(super) fn is_learned(&self) -> bool {
+        matches!(self, Self::Learned(..))
     }
 
     /// The caller limits the time.
@@ -52,7 +64,8 @@ impl Link {
         }
         let asked = self.ask(service, &Request::Status, MAX_TIMEOUT).await;
         let (report, _) = asked.map_err(cause)?;
-        postcard::from_bytes(&report).map_err(|_| UNREADABLE.to_owned())
+        let report = Report::decode(&report).map(|(it, _)| it);
+        report.ok_or_else(|| UNREADABLE.to_owned())
     }
 
     /// Returns the content of the response, and the connection. The error is `Unknown` if the request was sent but not answered.
@@ -86,7 +99,7 @@ impl Link {
     async fn dial(&self, service: &str) -> Result<ClientSocket, String> {
         match self {
             Self::Local(..) => Err("this node needs no connection to itself".to_owned()),
-            Self::Peer(id, address, dialer) => dialer.dial(id, address).await,
+            Self::Peer(id, address, dialer) | Self::Learned(id, address, dialer) => dialer.dial(id, address).await,
             Self::Single(id, directory, configured) => match contact::read(directory).await? {
                 (address, Some(secret)) => {
                     let dialer = dialer(&Mesh::builder(service, id.clone()).secret(secret));
@@ -119,7 +132,9 @@ impl fmt::Display for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Local(id, ..) | Self::Single(id, ..) => write!(f, "{id}"),
-            Self::Peer(id, address, _) => write!(f, "{id} at {address}"),
+            Self::Peer(id, address, _) | Self::Learned(id, address, _) => {
+                write!(f, "{id} at {address}")
+            }
             Self::Client(address, _) => f.write_str(address),
         }
     }

@@ -146,7 +146,8 @@ impl Node {
 
     async fn respond(&self, request: Option<Request>) -> Result<Reply, RequestError> {
         let content = match request {
-            Some(Request::Status) => encode(&self.control.report().await?),
+            Some(Request::Status) => self.control.report().await?.encode(),
+            Some(Request::Members(change)) => encode(&self.control.change(change).await?),
             Some(Request::Transfer { to }) => encode(&self.control.transfer(to).await?),
             Some(Request::Backup { is_stale }) => return self.back_up(is_stale).await,
             _ => Err(RequestError::Invalid(
@@ -190,10 +191,10 @@ pub(in crate::replicated) async fn own_report(
     let control = control.ok_or_else(|| RequestError::Invalid(super::NOT_REPLICATED.to_owned()))?;
     let unpolled = "the node is not being polled: look for a call that blocks its task";
     let report = timeout(REPORT_TIMEOUT, control.report()).await;
-    encode(&report.map_err(|_| RequestError::Unavailable(unpolled.to_owned()))??)
+    (report.map_err(|_| RequestError::Unavailable(unpolled.to_owned()))??).encode()
 }
 
-fn encode(content: &impl Serialize) -> Result<Bytes, RequestError> {
+pub(super) fn encode(content: &impl Serialize) -> Result<Bytes, RequestError> {
     let encoded = postcard::serialize_with_flavor(content, Vec::new());
     (encoded.map(Bytes::from)).map_err(|error| RequestError::Invalid(error.to_string()))
 }

@@ -71,10 +71,8 @@ impl Admin {
         let dialer = dialer(&config.add_secret(mesh)?);
         let directory = config.data_dir.join(format!("{id}.node"));
         let single = (peers.is_empty()).then(|| Link::Single(id, directory, Arc::clone(&dialer)));
-        Ok(Self::with_links(
-            service,
-            peer_links(peers, &dialer).chain(single),
-        ))
+        let links = peer_links(peers, &dialer).chain(single);
+        Ok(Self::with_links(service, links, Some(&dialer)))
     }
 
     /// Creates an `Admin` that has only the clients' secret, and so can only ask for the [status](Self::status). The arguments are those of
@@ -91,7 +89,11 @@ impl Admin {
         let secret = ClientSecret::parse(secret);
         let secret = secret.map_err(|problem| invalid_setting("secret".to_owned(), problem))?;
         let link = |address| Link::Client(address, secret.clone());
-        Ok(Self::with_links(&service, addresses.into_iter().map(link)))
+        Ok(Self::with_links(
+            &service,
+            addresses.into_iter().map(link),
+            None,
+        ))
     }
 
     /// The `Admin` behind the handle of the node `me`.
@@ -102,13 +104,20 @@ impl Admin {
         mesh: &MeshBuilder,
     ) -> Self {
         let local = Link::Local(me.clone(), peers.remove(me), control);
-        Self::with_links(service, peer_links(peers, &dialer(mesh)).chain([local]))
+        let dialer = dialer(mesh);
+        let links = peer_links(peers, &dialer).chain([local]);
+        Self::with_links(service, links, Some(&dialer))
     }
 
-    fn with_links(service: &str, links: impl Iterator<Item = Link>) -> Self {
+    fn with_links(
+        service: &str,
+        links: impl Iterator<Item = Link>,
+        dialer: Option<&Arc<OperatorDialer>>,
+    ) -> Self {
         Self {
             service: service.into(),
             links: links.collect(),
+            dialer: dialer.cloned(),
             timeout: None,
             progress: None,
         }

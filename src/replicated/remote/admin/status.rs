@@ -5,40 +5,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
-
-use super::{Answer, failures, reports};
-use crate::types::id::NodeId;
+use super::report::Details;
+use super::{Answer, Report, failures, reports};
+use crate::replicated::roster::Roster;
+use crate::types::id::{NodeId, quoted};
 use crate::types::membership::Membership;
-
-/// A node's description of itself, as the content of its response. A later release can append fields.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::replicated) struct Report {
-    pub(in crate::replicated) id: NodeId,
-    pub(in crate::replicated) version: String,
-    pub(in crate::replicated) executable: u64,
-    pub(in crate::replicated) max_rules: u32,
-    /// The newest rules that the node knows to be active.
-    pub(in crate::replicated) rules: u32,
-    pub(in crate::replicated) term: u64,
-    pub(in crate::replicated) leader: Option<NodeId>,
-    /// The node leads, and may run its job.
-    pub(in crate::replicated) has_lease: bool,
-    pub(in crate::replicated) membership: Membership<NodeId>,
-    pub(in crate::replicated) disk: u32,
-    /// The highest commit index that the node has heard of.
-    pub(in crate::replicated) commit: u64,
-    pub(in crate::replicated) applied: u64,
-    pub(in crate::replicated) position: Option<String>,
-    /// Why the node is not ready.
-    pub(in crate::replicated) unready: Option<String>,
-}
-
-impl Report {
-    pub(super) fn is_leader(&self) -> bool {
-        self.leader.as_ref() == Some(&self.id)
-    }
-}
 
 /// The state of a cluster, as its nodes have described it. Returned by [`Admin::status`](super::Admin::status).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,12 +19,19 @@ pub struct ClusterStatus {
     pub leader: Option<NodeId>,
     /// The newest version of the [rules](crate::guide::replicated_state#change-the-rules) that a node knows to be active.
     pub rules: u32,
-    /// The members, and the other nodes in the peer list, sorted by id.
+    /// The members, and the other nodes in the peer list that no operator has removed, sorted by id.
     pub members: Vec<MemberStatus>,
     /// The value of [`RECOVER_FROM`](crate::guide::replicated_state#recover-with-the-remaining-logs), if there is no leader and
     /// no majority of the voters has answered with their disks. **The silent voters may only be unreachable**, so check that before you
     /// use it.
     pub recover_from: Option<String>,
+    /// The peer list of the requested voters, if all their addresses are known.
+    pub peers: Option<String>,
+    /// The nodes that must run or catch up before a change of the voters can go on.
+    pub waiting_for: Vec<NodeId>,
+    /// Why the restart of one node could stop the writes, even if no member has a [`reason`](MemberStatus::reason). A cluster of one is
+    /// exempt.
+    pub restart_risk: Option<String>,
 }
 
 /// One node in a [`ClusterStatus`]. The fields that only the node itself knows are `None` if it has not answered.
@@ -70,7 +48,7 @@ pub struct MemberStatus {
     pub answers: bool,
     /// Whether the node has answered that it [is ready](crate::replicated::ReplicatedHandle::is_ready).
     pub is_ready: bool,
-    /// Why the node is not ready, or has not answered.
+    /// Why the node is not ready, has not answered, or which running voters it cannot reach.
     pub reason: Option<String>,
     /// Identifies the node's executable. Nodes that run the same file have the same value.
     pub release: Option<String>,
@@ -85,6 +63,16 @@ pub struct MemberStatus {
     pub lag: Option<u64>,
     /// The node's log position, in the form that `RECOVER_FROM` takes.
     pub position: Option<String>,
+    /// The voters with which the node has no connection.
+    pub unreachable: Vec<NodeId>,
+    /// Whether the node was started with another list than [`peers`](ClusterStatus::peers). That does no harm while it has its disk.
+    pub has_outdated_list: bool,
+    /// The size of the encoded state in the node's last snapshot, if it has one.
+    pub state_bytes: Option<u64>,
+    /// The size of the log's files.
+    pub log_bytes: Option<u64>,
+    /// The free space on the node's disk.
+    pub free_bytes: Option<u64>,
 }
 
 /// The place of a node in its cluster.
@@ -121,7 +109,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// The cluster to which most of the answering nodes belong.
+/// The cluster to which most of the answering nodes in the operator's list belong.
 pub(super) struct Cluster<'a> {
     reports: Vec<&'a Report>,
     /// The newest one. `None`: no node belongs to a cluster, so each only has its own peer list.
@@ -129,11 +117,17 @@ pub(super) struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    pub(super) fn of(answers: &'a [Answer<'a>]) -> Self {
+    pub(super) fn of(answers: &'a [Answer]) -> Self {
         let all = || reports(answers).map(|(_, it)| it);
         let of_cluster = |id| all().filter(move |it| it.membership.cluster_id == id);
         let founded = all().map(|it| &it.membership).filter(|it| it.is_founded());
-        let membership = founded.max_by_key(|it| (of_cluster(it.cluster_id).count(), it.version));
+        let listed = || reports(answers).filter(|(link, _)| !link.is_learned());
+        let count = |id| {
+            listed()
+                .filter(|it| it.1.membership.cluster_id == id)
+                .count()
+        };
+        let membership = founded.max_by_key(|it| (count(it.cluster_id), it.version));
         let reports = membership.iter().flat_map(|it| of_cluster(it.cluster_id));
         Self {
             reports: reports.collect(),
@@ -146,8 +140,45 @@ impl<'a> Cluster<'a> {
         report.membership.is_founded() && ours != Some(report.membership.cluster_id)
     }
 
+    fn details(&self) -> impl Iterator<Item = &'a Details> {
+        self.reports.iter().filter_map(|it| it.details.as_ref())
+    }
+
+    /// The roster with the newest entry for this node.
+    fn roster_for(&self, id: &NodeId) -> Option<&'a Roster> {
+        let rosters = self.details().map(|it| &it.roster);
+        rosters.max_by_key(|it| it.edition(id))
+    }
+
+    /// Whether an operator has removed this node, so that only an outdated list names it.
+    pub(super) fn has_removed(&self, id: &NodeId) -> bool {
+        (self.membership).is_some_and(|it| !it.contains(id) && !it.target.contains(id))
+            && self.roster_for(id).is_some_and(|it| it.is_removed(id))
+    }
+
+    fn peers(&self) -> Option<String> {
+        let entry = |id| Some(format!("{id}={}", self.roster_for(id)?.address(id)?));
+        let entries: Option<Vec<_>> = self.membership?.target.iter().map(entry).collect();
+        Some(entries?.join(","))
+    }
+
+    fn restart_risk(&self) -> Option<String> {
+        let membership = self.membership?;
+        let never_leads = |it: &&&Report| it.details.as_ref().is_some_and(|it| !it.can_lead);
+        let barred = self.reports.iter().filter(never_leads);
+        let barred = barred.filter(|it| self.has_vote(it)).count();
+        let risk = match membership.voters.len() {
+            _ if !membership.is_at_target() => "the voters are changing",
+            1 => return None,
+            2 => "two voters need each other for a majority: add a third node",
+            voters if voters <= barred + 1 => "only one voter may lead: let another one lead too",
+            _ => return None,
+        };
+        Some(risk.to_owned())
+    }
+
     /// Followers remember a leader for a while, so the word of that node itself counts more.
-    fn leader(&self, answers: &[Answer<'_>]) -> Option<&'a NodeId> {
+    fn leader(&self, answers: &[Answer]) -> Option<&'a NodeId> {
         let is_denied = |leader: &NodeId, term| {
             let own = reports(answers).find(|(_, it)| it.id == *leader);
             own.is_some_and(|(_, it)| !it.is_leader() && (it.term >= term || !self.has(it)))
@@ -191,7 +222,7 @@ impl<'a> Cluster<'a> {
 }
 
 impl ClusterStatus {
-    pub(super) fn new(answers: &[Answer<'_>]) -> Self {
+    pub(super) fn new(answers: &[Answer]) -> Self {
         let cluster = Cluster::of(answers);
         let leader = cluster.leader(answers);
         let commit = cluster.reports.iter().map(|it| it.commit).max();
@@ -201,7 +232,8 @@ impl ClusterStatus {
         let answered = reports(answers).map(|(_, it)| &it.id);
         let ids = BTreeSet::from_iter(members.chain(listed).chain(answered).chain(leader));
         let member = |id: &NodeId| {
-            let answer = answers.iter().find(|(link, answer)| match answer {
+            // A learned address comes last, and is newer than the operator's.
+            let answer = answers.iter().rfind(|(link, answer)| match answer {
                 Ok(report) => report.id == *id,
                 Err(_) => link.id() == Some(id),
             });
@@ -211,6 +243,18 @@ impl ClusterStatus {
                 Some((_, Err(cause))) => Some(cause.clone()),
                 None => Some(unasked(answers)),
             };
+            let details = report.and_then(|it| it.details.as_ref());
+            let unreachable = details.map_or_default(|it| it.unreachable.clone());
+            let is_running = |id: &&NodeId| cluster.reports.iter().any(|it| it.id == **id);
+            let cut_off = Vec::from_iter(unreachable.iter().filter(is_running));
+            let cut_off = (!cut_off.is_empty()).then(|| {
+                format!(
+                    "this node cannot reach {}: check the network between them, and their logs",
+                    quoted(cut_off)
+                )
+            });
+            let target = cluster.membership.map(|it| &it.target);
+            let target = target.filter(|it| it.contains(id));
             let comparable = report.filter(|it| !cluster.is_foreign(it));
             MemberStatus {
                 id: id.clone(),
@@ -221,13 +265,19 @@ impl ClusterStatus {
                 },
                 answers: report.is_some(),
                 is_ready: reason.is_none(),
-                reason,
+                reason: reason.or(cut_off),
                 release: report.map(|it| format!("{:08x}", it.executable >> 32)),
                 version: report.map(|it| it.version.clone()),
                 max_rules: report.map(|it| it.max_rules),
                 applied: report.map(|it| it.applied),
                 lag: comparable.and_then(|it| Some(commit?.saturating_sub(it.applied))),
                 position: report.and_then(|it| it.position.clone()),
+                unreachable,
+                has_outdated_list: (details.zip(target))
+                    .is_some_and(|(it, target)| it.roster.is_outdated(target)),
+                state_bytes: details.and_then(|it| it.state_bytes),
+                log_bytes: details.and_then(|it| it.log_bytes),
+                free_bytes: details.and_then(|it| it.free_bytes),
             }
         };
         Self {
@@ -235,13 +285,19 @@ impl ClusterStatus {
             rules: cluster.reports.iter().map(|it| it.rules).max().unwrap_or(1),
             members: ids.into_iter().map(member).collect(),
             recover_from: (cluster.recover_from()).filter(|_| leader.is_none()),
+            peers: cluster.peers(),
+            waiting_for: (cluster.reports.iter())
+                .find(|it| Some(&it.id) == leader)
+                .and_then(|it| it.details.as_ref())
+                .map_or_default(|it| it.waiting_for.clone()),
+            restart_risk: cluster.restart_risk(),
         }
     }
 }
 
 /// The reason for a member to which no address is known to lead. It may be behind an address for clients that is silent.
-fn unasked(answers: &[Answer<'_>]) -> String {
-    let is_anonymous = |(link, answer): &Answer<'_>| link.id().is_none() && answer.is_err();
+fn unasked(answers: &[Answer]) -> String {
+    let is_anonymous = |(link, answer): &Answer| link.id().is_none() && answer.is_err();
     match answers.iter().any(is_anonymous) {
         true => failures(answers),
         false => "none of the addresses leads to this member: add its address".to_owned(),

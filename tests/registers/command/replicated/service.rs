@@ -61,6 +61,7 @@ async fn program() {
     }
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     log.init();
+    eprintln!("the program has started");
     if let Ok(file) = std::env::var("RESTORE") {
         let restored = Replicated::<Notes>::restore_from_env("BANK", file).await;
         restored.unwrap();
@@ -91,7 +92,7 @@ impl Service {
         Self {
             nodes: BTreeMap::new(),
             shell: Shell::new(""),
-            ports: IDS.map(ports).into(),
+            ports: ["a", "b", "c", "d", "e", "f"].map(ports).into(),
         }
     }
 
@@ -106,8 +107,12 @@ impl Service {
     }
 
     pub(super) fn peers(&self) -> String {
-        let entry = |id| format!("{id}={}", self.ports[id][0].address());
-        IDS.map(entry).join(",")
+        self.list(&IDS)
+    }
+
+    pub(super) fn list(&self, ids: &[&str]) -> String {
+        let entry = |id: &&str| format!("{id}={}", self.ports[id][0].address());
+        Vec::from_iter(ids.iter().map(entry)).join(",")
     }
 
     pub(super) fn client_addresses(&self) -> String {
@@ -116,7 +121,12 @@ impl Service {
     }
 
     pub(super) fn client(&self) -> RemoteClient<Notes> {
-        let client = RemoteClient::new("bank", [self.client_addresses()], CLIENT_SECRET);
+        self.client_of(&IDS)
+    }
+
+    pub(super) fn client_of(&self, ids: &[&str]) -> RemoteClient<Notes> {
+        let addresses = ids.iter().map(|id| self.ports[id][1].address().to_string());
+        let client = RemoteClient::new("bank", addresses, CLIENT_SECRET);
         client.unwrap().with_timeout(PATIENCE)
     }
 

@@ -8,7 +8,7 @@
 # To start with one pod, set `replicas: 1` and list only bank-0. Before you change the number of pods of a running cluster, read
 # "Operate a StatefulSet" in src/reference/kubernetes.md, because the order of the steps matters.
 apiVersion: v1
-kind: ConfigMap # An edit of the list must not start a rolling update, which would wait forever for a removed pod to become ready.
+kind: ConfigMap # An edit of the list must not start a rolling update, which would wait for a pod that is not a member.
 metadata:
   name: bank
 data:

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Cluster, Standing};
 use crate::types::id::Id;
+use crate::types::membership::MembershipVersion;
 
 /// When a node first says why it is not ready, and how often it repeats that.
 const FIRST_WARNING: Duration = Duration::from_secs(30);
@@ -34,8 +35,12 @@ pub(super) struct Clearance {
 enum Voters {
     #[default]
     Unseen,
-    /// A leaving voter may be down for good, so until its successor votes, the cluster may need all others.
-    Changing { since: Instant },
+    /// A leaving voter may be down for good, so until its successor votes, the cluster may need all others. A new node greets
+    /// only once a leader has told it of its membership, so the wait for it begins again with each version.
+    Changing {
+        since: Instant,
+        version: MembershipVersion,
+    },
     /// No such change has been pending at some time. A later one must not take all nodes out of their load balancer at once.
     Settled,
 }
@@ -54,11 +59,17 @@ impl Clearance {
         cluster: &Cluster<'_, I>,
         (is_running, is_safe): (impl Fn(&I) -> bool, impl FnOnce() -> bool),
     ) -> Voters {
-        let state = cluster.state;
+        let (state, version) = (
+            cluster.state,
+            cluster.state.hard_state().membership().version,
+        );
         let since = match self.voters {
             Voters::Settled => return Voters::Settled,
-            Voters::Unseen => now,
-            Voters::Changing { since } => since,
+            Voters::Changing {
+                since,
+                version: seen,
+            } if seen == version => since,
+            Voters::Unseen | Voters::Changing { .. } => now,
         };
         let is_shrinking = state.voters().iter().any(|id| !state.target().contains(id));
         // Only the node that has requested new voters waits for them. After a power failure, one slow learner would hold up all nodes.
@@ -66,6 +77,7 @@ impl Clearance {
         let is_settled = if is_shrinking || is_growing {
             // New nodes may start only after this rollout, and the leader keeps the leaving voters that are up until then.
             let is_stuck = !state.learners().is_empty()
+                && state.leader().is_some()
                 && state.hard_state().open_request().is_none()
                 && !(is_growing && state.learners().iter().any(is_running));
             let timeouts = if is_shrinking { REMOVAL_TIMEOUTS } else { 1 };
@@ -75,7 +87,7 @@ impl Clearance {
         };
         match is_settled {
             true => Voters::Settled,
-            false => Voters::Changing { since },
+            false => Voters::Changing { since, version },
         }
     }
 

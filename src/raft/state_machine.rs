@@ -91,7 +91,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     ///   for each new version. A state of any other type cannot be turned into an enum later.
     /// - **The node stops if the future ends first,** which happens if an entry or a snapshot is unreadable, `run`
     ///   panics, or the future is dropped. The error names the entry.
-    /// - **The replicas are [compared](crate::guide::replicated_state#replicas-that-differ).** To change the effect of a command, use
+    /// - **The replicas are [compared](crate::guide::operations#replicas-that-differ).** To change the effect of a command, use
     ///   [`state_machine_with_rules`](Self::state_machine_with_rules).
     pub fn state_machine<T, A, F>(
         &mut self,

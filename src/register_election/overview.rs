@@ -1,9 +1,6 @@
 //! [`Overview`]: what the leader knows about the work of the replicas, for `streamraft status`.
 
-/// The message must fit into one frame.
-const MAX_REPLICAS: usize = 100;
-
-/// The leader's view of the replicas' work. Public only for this crate's command, and may change in any version.
+/// Public only for this crate's command. It may change in any version.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -11,33 +8,13 @@ const MAX_REPLICAS: usize = 100;
 pub struct Overview<I> {
     /// The leader's job keeps failing, or its health check does.
     pub is_failing: bool,
-    /// How many shares have no owner that can run them. `None`: the leader does not divide the work.
-    pub idle_shares: Option<u32>,
-    /// The replicas that take part in the shares, the unfit ones first.
-    pub workers: Vec<WorkerOverview<I>>,
-}
-
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
-pub struct WorkerOverview<I> {
-    pub id: I,
-    pub shares: u32,
-    /// The replica accepts shares, and the work of none fails there.
-    pub is_fit: bool,
+    /// How many shares have no owner, or fail on their owner.
+    pub idle_shares: usize,
+    /// Each replica that takes part in the shares, how many it owns, and whether it is fit. The unfit ones come first.
+    pub workers: Vec<(I, usize, bool)>,
 }
 
 impl<I> Overview<I> {
-    pub(super) fn new(is_failing: bool, shares: Option<(u32, Vec<WorkerOverview<I>>)>) -> Self {
-        let (idle_shares, workers) = shares.unzip();
-        let mut workers = workers.unwrap_or_default();
-        workers.sort_by_key(|it| it.is_fit);
-        workers.truncate(MAX_REPLICAS);
-        Self {
-            is_failing,
-            idle_shares,
-            workers,
-        }
-    }
+    /// The message must fit into one frame.
+    pub(super) const MAX_WORKERS: usize = 100;
 }

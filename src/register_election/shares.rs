@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use super::record::MAX_DURATION;
 use super::settings::Settings;
-use super::{Message, WorkerOverview};
+use super::{Message, Overview};
 use crate::election::timestamp::{MICROSECOND, Timestamp, nanos};
 use crate::types::id::Id;
 use acks::Acks;
@@ -243,9 +243,10 @@ impl<I: Id> ShareState<I> {
         self.assignor.active().map(Assignor::free)
     }
 
-    /// For the leader: how many shares do no work, and the replicas.
-    pub(super) fn overview(&self) -> Option<(u32, Vec<WorkerOverview<I>>)> {
-        self.assignor.active().map(Assignor::overview)
+    pub(super) fn describe(&self, overview: &mut Overview<I>) {
+        if let Some(assignor) = self.assignor.active() {
+            assignor.describe(overview);
+        }
     }
 
     /// For the leader: whether any replica accepts shares, if it knows.

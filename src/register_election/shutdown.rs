@@ -35,8 +35,8 @@ impl Shutdown {
 
     /// Checks the deadline. Once the work has finished, the unused part of the drain timeout no longer counts.
     pub(super) fn advance(&mut self, now: Timestamp, settings: &Settings, has_work: bool) {
-        // Keep this `if let`, which works around a compiler bug. With `self.deadline.map(|at| at.min(..))` followed by `is_some()`, an
-        // optimized build by rustc 1.95 treated `None` as `Some`, so a replica that was never told to stop timed out and never led.
+        // Keep this `if let`, which works around a compiler bug that is not known to be fixed. With `self.deadline.map(|at| at.min(..))`
+        // and then `is_some()`, an optimized build treated `None` as `Some`, so a replica that was never told to stop timed out and never led.
         if let Some(deadline) = &mut self.deadline {
             if !has_work {
                 *deadline = (*deadline).min(now + settings.promise() * HANDOVER_PROMISES);

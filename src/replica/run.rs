@@ -27,9 +27,6 @@ impl Replica {
     /// The job runs in the same task as the node, so it must not block the thread, or the replica loses leadership. Use
     /// [`Term::spawn_blocking`](crate::Term::spawn_blocking) for blocking work.
     ///
-    /// If a majority of a static peer list stops at the same time, the leader loses its quorum and its job is dropped
-    /// before it finishes.
-    ///
     /// This method is not cancel safe: dropping the future stops the replica immediately.
     ///
     /// # Isolate the election from a busy runtime

@@ -7,14 +7,15 @@ use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use futures_util::FutureExt;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::backend::LogNode;
 use super::roster::{Members, PeerList, Roster};
 use crate::diagnostics::notices::Notices;
 use crate::runtime::blocking::{self, Answer};
-use crate::runtime::clock::{now, seed};
+use crate::runtime::clock::now;
 use crate::store::files::{open_patiently, private, sync_directory};
 use crate::transport::PeerAddr;
 use crate::types::id::NodeId;
@@ -22,23 +23,8 @@ use crate::types::state::NodeState;
 
 const FILE: &str = "members";
 
-/// What one member sends to another, until that one has seen its revision. So an idle cluster sends nothing.
-#[derive(Serialize, Deserialize)]
-struct Letter {
-    roster: Roster,
-    revision: u64,
-    /// The receiver's revision in its last letter.
-    seen: u64,
-    wants_reply: bool,
-}
-
-/// The last letter of a member, without its roster.
-#[derive(Clone, Copy, Default)]
-struct Exchange {
-    revision: u64,
-    seen: Option<u64>,
-    wants_reply: bool,
-}
+/// A node sends its roster after each change, and again after this many ticks, because a member may have missed it.
+const REPEAT_TICKS: u32 = 4;
 
 pub(super) struct AddressBook {
     pub(super) roster: Roster,
@@ -46,11 +32,8 @@ pub(super) struct AddressBook {
     /// The roster that a restart would have.
     stored: Roster,
     saving: Option<Answer<io::Result<Roster>>>,
-    /// The roster and the members of the current revision. New members may have addresses that this node has pruned before.
-    shared: (Roster, Members),
-    /// It begins at random, so that a reply to an earlier process does not count.
-    revision: u64,
-    exchanges: BTreeMap<NodeId, Exchange>,
+    sent: Roster,
+    ticks: u32,
     notices: Notices,
 }
 
@@ -65,9 +48,8 @@ impl AddressBook {
             roster,
             directory: directory.to_owned(),
             saving: None,
-            shared: Default::default(),
-            revision: seed(),
-            exchanges: BTreeMap::new(),
+            sent: Roster::default(),
+            ticks: 0,
             notices: Notices::default(),
         }
     }
@@ -87,32 +69,21 @@ impl AddressBook {
         if self.roster.address(raft.node_id()).is_none() {
             return;
         }
-        for (from, data) in raft.take_rosters() {
-            let Ok(letter) = rmp_serde::from_slice::<Letter>(&data) else {
-                continue;
-            };
-            let exchange = Exchange {
-                revision: letter.revision,
-                seen: Some(letter.seen),
-                wants_reply: letter.wants_reply,
-            };
-            self.exchanges.insert(from, exchange);
-            self.roster.merge(letter.roster);
+        for data in raft.take_rosters().into_values() {
+            (self.roster).merge(rmp_serde::from_slice(&data).unwrap_or_default());
         }
         let members = Members::from_iter(raft.state().members().cloned());
         self.roster.prune(&members);
-        self.exchanges.retain(|id, _| members.contains(id));
-        if (&self.shared.0, &self.shared.1) != (&self.roster, &members) {
-            self.shared = (self.roster.clone(), members);
-            self.revision = self.revision.wrapping_add(1);
+        self.ticks = self.ticks.wrapping_add(1);
+        if self.sent != self.roster || self.ticks.is_multiple_of(REPEAT_TICKS) {
+            self.send(node, &members);
         }
-        self.dial(node);
-        self.send(node);
+        self.dial(node, &members);
         self.save();
     }
 
-    fn dial(&self, node: &mut LogNode) {
-        let (members, mesh) = (&self.shared.1, node.transport_mut());
+    fn dial(&self, node: &mut LogNode, members: &Members) {
+        let mesh = node.transport_mut();
         let wanted = (self.roster).list_of(self.roster.listed(members).iter().chain(members));
         let wanted = (wanted.into_iter()).map(|(id, it)| (id, PeerAddr::from(&*it)));
         // A removed node keeps its connection, because it may not know of its removal yet.
@@ -127,23 +98,15 @@ impl AddressBook {
         }
     }
 
-    fn send(&mut self, node: &mut LogNode) {
-        let members = &self.shared.1;
-        if !members.contains(node.get_ref().node_id()) {
-            return;
-        }
-        let connected = node.transport().connected();
-        for id in Vec::from_iter(connected.filter(|id| members.contains(*id)).cloned()) {
-            let exchange = self.exchanges.entry(id.clone()).or_default();
-            let wants_reply = exchange.seen != Some(self.revision);
-            if std::mem::take(&mut exchange.wants_reply) || wants_reply {
-                let letter = Letter {
-                    roster: self.roster.clone(),
-                    revision: self.revision,
-                    seen: exchange.revision,
-                    wants_reply,
-                };
-                node.get_mut().send_roster(&id, encode(&letter).into());
+    fn send(&mut self, node: &mut LogNode, members: &Members) {
+        self.sent.clone_from(&self.roster);
+        if members.contains(node.get_ref().node_id()) {
+            let (connected, data) = (
+                node.transport().connected(),
+                Bytes::from(encode(&self.sent)),
+            );
+            for id in Vec::from_iter(connected.filter(|id| members.contains(*id)).cloned()) {
+                node.get_mut().send_roster(&id, data.clone());
             }
         }
     }

@@ -48,7 +48,9 @@ pub(super) fn advance(
             "{me} has no peer list, so no other node can reach it: restart it with a list of only {me}=HOST:PORT and a peers' secret"
         )));
     }
-    if change.address.is_none() && !state.members().any(|it| it == id) && !roster.is_removed(id) {
+    // A leader that has removed itself may have left before it passed on its roster.
+    let is_known = change.accepted.is_some() || roster.is_removed(id);
+    if change.address.is_none() && !is_known && !state.members().any(|it| it == id) {
         return Err(RequestError::Invalid(format!(
             "{:?} is not a member: choose one of {}",
             id.as_str(),

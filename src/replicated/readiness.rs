@@ -34,7 +34,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// ready while it has not applied what was committed 4 s ago, because its disk is full, its link is slow or its `apply` lags. To find
     /// that out, it asks the leader once a second, so it can notice up to a second late.
     ///
-    /// A node whose [state differs](crate::guide::replicated_state#replicas-that-differ) from that of a majority is not ready either.
+    /// A node whose [state differs](crate::guide::operations#replicas-that-differ) from that of a majority is not ready either.
     ///
     /// Do not use it for a liveness probe, because a restart does not bring a majority back. In Kubernetes, set
     /// `publishNotReadyAddresses` on the Service through which the nodes find each other.

@@ -31,7 +31,7 @@ struct Entry {
 pub(super) struct Roster {
     /// The peer list of the last start.
     deployed: PeerList,
-    /// The newest change that the node knew when that list was edited. The list overrules it, and all earlier ones.
+    /// The newest change that the node knew when the ids in that list were edited. The list overrules it, and all earlier ones.
     overruled: Edition,
     entries: BTreeMap<NodeId, Entry>,
 }
@@ -50,7 +50,11 @@ impl Roster {
             });
             entry.address.clone_from(address);
         }
-        (self.overruled, self.deployed) = (self.newest(), list);
+        // As in the election, only other ids are a request.
+        if !list.keys().eq(self.deployed.keys()) {
+            self.overruled = self.newest();
+        }
+        self.deployed = list;
     }
 
     /// Records that the leader of `term` has added or, without an address, removed a node. Returns the edition of its entry.
@@ -180,10 +184,16 @@ mod tests {
         let before = follower.clone();
         follower.deploy(list("abc", "edited"));
         follower.merge(before);
-        assert_eq!(listed(&follower, "abd"), "abc");
+        assert_eq!(
+            listed(&follower, "abd"),
+            "abd",
+            "only addresses were edited"
+        );
         assert_eq!(follower.address(&id('b')), Some("edited-b"));
+        follower.deploy(list("ac", "edited"));
+        assert_eq!(listed(&follower, "abd"), "ac");
         assert_eq!(follower.address(&id('d')), Some("new-d"));
-        assert!(!follower.is_outdated(&['a', 'b', 'c'].map(id)));
+        assert!(!follower.is_outdated(&['a', 'c'].map(id)));
     }
 
     #[test]

@@ -40,6 +40,12 @@ def edit(text: str, old: str, new: str) -> str:
     return text.replace(old, new)
 
 
+def backup_manifest() -> str:
+    """Each image of this cluster has only one program."""
+    manifest = (EXAMPLES / "bank/backup.yaml").read_text()
+    return edit(manifest, "localhost/bank:0.1.0\n              command: [streamraft]\n", "localhost/streamraft:0.1.0\n")
+
+
 class Bank(Namespace):
     def __init__(self, size: int) -> None:
         super().__init__("bank")
@@ -123,31 +129,38 @@ class Bank(Namespace):
 
         wait_until(all_pods_are_ready)
 
+    def change_members(self, *arguments: str) -> None:
+        """The image of the nodes lacks the command, so that gets a pod like the backup job's."""
+        cron_job = json.loads(self.kubectl("create --dry-run=client -o json -f -", backup_manifest().split("---\n")[-1]))
+        spec, name = cron_job["spec"]["jobTemplate"]["spec"]["template"]["spec"], f"members-{secrets.token_hex(4)}"
+        [container] = spec["containers"]
+        container["args"] = ["members", *arguments, "--wait", "5m"]
+        for owner, key in ((container, "volumeMounts"), (spec, "volumes")):
+            owner[key] = [it for it in owner[key] if it["name"] == "secret"]
+        self.kubectl("create -f -", json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}))
+        self.kubectl(f"wait pod/{name} --for=jsonpath={{.status.phase}}=Succeeded --timeout=330s")
+        self.kubectl(f"delete pod {name}")
+
     def add_pods(self, size: int) -> None:
-        since, new = time.time(), names(self.replicas, size)
-        self.listed = size
+        new = names(self.replicas, size)
+        self.listed = self.replicas = size
         self.apply()
-        self.restart_all()
-        self.replicas = size
-        self.apply()
-        self.wait_for_votes(new, "now", since)
+        for pod in new:
+            self.change_members("add", f"{pod}.bank:7000")
         if not self.delays_readiness:
-            self.wait_for_pods()
             self.delays_readiness = True
             self.apply()
             self.wait_for_rollout()
 
     def remove_pods(self, size: int) -> None:
-        since, old = time.time(), names(size, self.replicas)
+        old = names(size, self.replicas)
         self.listed = size
         self.apply()
-        self.kubectl("delete pod bank-0")
-        self.wait_for_votes(old, "no longer", since)
+        for pod in reversed(old):
+            self.change_members("remove", pod)
         self.replicas = size
         self.apply()
         self.set_volumes_aside(old)
-        self.wait_until_full()
-        self.restart_all()
 
     def set_volumes_aside(self, pods: list[str]) -> None:
         """Only deletes the claims, because Kubernetes retains volumes that no provisioner has created."""
@@ -211,10 +224,7 @@ def evict(it: Bank) -> None:
 
 def backup(it: Bank) -> None:
     """Runs the job twice, so that the second backup must replace the first."""
-    manifest = (EXAMPLES / "bank/backup.yaml").read_text()
-    # Each image of this cluster has only one program.
-    manifest = edit(manifest, "localhost/bank:0.1.0\n              command: [streamraft]\n", "localhost/streamraft:0.1.0\n")
-    it.kubectl("apply -f -", manifest)
+    it.kubectl("apply -f -", backup_manifest())
     indices = []
     for _ in range(2):
         job = f"bank-backup-{secrets.token_hex(4)}"
@@ -266,9 +276,7 @@ def three(it: Bank) -> None:
 
 
 def one(it: Bank) -> None:
-    """One edit of the list removes at most half of the voters."""
-    for size in (2, 1):
-        it.remove_pods(size)
+    it.remove_pods(1)
 
 
 def recover(it: Bank) -> None:

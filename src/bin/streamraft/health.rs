@@ -36,7 +36,7 @@ pub(crate) fn unknown(snapshot: &Snapshot) -> Option<Problem> {
     let has_results = snapshot.job.job.is_some()
         || snapshot.current_completion().is_some()
         || schedules(snapshot).next().is_some();
-    let text = "This service stores no results of a job, so its health is unknown. Monitor it without --check-job, and by its metrics.";
+    let text = "This service has stored no result of a job, so its health is unknown. Only a schedule and `run_once` store one.";
     (!has_results).then(|| ("unknown", text.to_owned()))
 }
 
@@ -50,7 +50,7 @@ fn failing_work(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
         _ if overview.is_failing => {
             Some("The leader's job or its health check is failing.".to_owned())
         }
-        Some(count @ 1..) => Some(format!(
+        count @ 1.. => Some(format!(
             "The work of {count} of the shares is failing, or has no owner."
         )),
         _ => None,

@@ -158,7 +158,7 @@ fn print_table(object: &Value) {
     if !outdated.is_empty() {
         let peers = cell(&object["peers"]);
         print(format_args!(
-            "The peer list of {outdated} is outdated. Deploy this one before the next change of a list: {peers}"
+            "The peer list of {outdated} is outdated. Deploy this one: {peers}"
         ));
     }
     print(cell(&object["explanation"]));

@@ -195,7 +195,7 @@ impl Report {
             .collect();
         let workers = answers.overview.iter().flat_map(|it| &it.workers);
         object["workers"] = workers
-            .map(|it| json!({ "id": it.id.id.as_str(), "shares": it.shares, "fit": it.is_fit }))
+            .map(|(it, shares, fit)| json!({ "id": it.id.as_str(), "shares": shares, "fit": fit }))
             .collect();
         // As in STREAMRAFT_TOKEN. JavaScript would round a number of this size.
         object["token"] = format!("{:020}", record.token).into();

@@ -79,7 +79,7 @@ use crate::types::state::HardState;
 ///   moves them into the database. `snapshot-<term>-<index>-<checksum>` is the installed snapshot, and `snapshot.part`
 ///   an incomplete one. `flushed` counts the durable flushes, `reserve` sets space aside for recovering from a full
 ///   disk, and `lock` is locked while the store is in use. A node with a typed state also keeps its
-///   commit index and a digest in `commit`, which is ignored if it is missing or damaged.
+///   commit index and a digest in `commit`, which is ignored if it is missing or damaged. A `Replicated` adds `members` and `operator`.
 /// - **Corruption.** Opening the store verifies every page and every entry. It fails if a file is truncated, modified
 ///   or missing, or if the directory belongs to another node or cluster. Snapshots are verified when they are read.
 /// - **Upgrades.** A log written by an earlier release is converted to the current format, in one transaction, when it

@@ -9,7 +9,7 @@ use super::set::ShareSet;
 use super::share::{Gaps, Owner, Share};
 use super::{Assignment, AssignmentAck, SEQUENCE_BITS};
 use crate::election::timestamp::{MICROSECOND, Nanos, Timestamp, nanos};
-use crate::register_election::WorkerOverview;
+use crate::register_election::Overview;
 use crate::register_election::settings::Settings;
 use crate::types::id::Id;
 
@@ -167,21 +167,21 @@ impl<I: Id> Assignor<I> {
         self.shares.iter().filter(is_free).count()
     }
 
-    /// How many shares have no owner or fail on their owner, and the replicas. A share that is only moving does not count.
-    pub(super) fn overview(&self) -> (u32, Vec<WorkerOverview<I>>) {
+    /// A share that is only moving does not count as idle.
+    pub(super) fn describe(&self, overview: &mut Overview<I>) {
         let is_idle = |(number, share): &(u32, &Share<I>)| match &share.owner {
             Owner::Replica(id) => {
                 (self.workers.get(id)).is_some_and(|it| it.unfit.contains(*number))
             }
             owner => *owner == Owner::Nobody,
         };
-        let worker = |(id, it): (&I, &Worker)| WorkerOverview {
-            id: id.clone(),
-            shares: it.owned.iter().count() as u32,
-            is_fit: it.is_able && it.unfit.is_empty(),
-        };
-        let idle = (0..).zip(&self.shares).filter(is_idle).count();
-        (idle as u32, self.workers.iter().map(worker).collect())
+        overview.idle_shares = (0..).zip(&self.shares).filter(is_idle).count();
+        for (id, it) in &self.workers {
+            let is_fit = it.is_able && it.unfit.is_empty();
+            (overview.workers).push((id.clone(), it.owned.iter().count(), is_fit));
+        }
+        overview.workers.sort_by_key(|(.., is_fit)| *is_fit);
+        overview.workers.truncate(Overview::<I>::MAX_WORKERS);
     }
 
     /// Whether any replica accepts shares. `None`: this leader is new, and may not have heard of such a replica yet.

@@ -54,7 +54,7 @@ impl<T: Queryable> RemoteClient<T> {
     ///
     /// - **Order.** The first reply includes every write that had completed before the first poll. No reply comes from an older state
     ///   than the previous one, even on another node, unless the cluster itself has lost writes in a restore or a recovery. A
-    ///   node whose state [differs](crate::guide::replicated_state#replicas-that-differ) serves it until the next comparison.
+    ///   node whose state [differs](crate::guide::operations#replicas-that-differ) serves it until the next comparison.
     /// - **Skipped values.** Changes that follow each other quickly, or happen while the consumer is busy, can be merged. So the stream
     ///   is [not an event log](crate::replicated::ReplicatedHandle::changes).
     /// - **Failures.** The stream stays at one node, and moves to the next address within 3 s if that node is frozen or has lost its

@@ -342,7 +342,7 @@ fn a_library_service_is_never_healthy_by_default_and_shows_its_shares() {
                 });
             };
             expect(0, "$S status --name job", ", fit, shares: 4");
-            expect(4, CHECK, "stores no results");
+            expect(4, CHECK, "has stored no result");
             is_broken.store(true, Relaxed);
             expect(4, CHECK, "The work of 1 of the shares is failing");
             expect(0, "$S status --name job", ", unfit, shares: ");

@@ -185,17 +185,16 @@ impl Admin {
     /// The named node, or else the one with the most recent state.
     async fn stale_node(&self, node: Option<&str>) -> Result<Link, String> {
         let node = node.map(tidy);
-        let is_named = |id: &NodeId| Some(id.as_str()) == node;
-        let answers = self.survey(self.search_time(), |it| is_named(&it.id)).await;
-        if let Some(node) = node {
-            // The operator's own address also serves for a node that is slow, or was removed.
-            let links = answers.iter().flatten().rev().map(|(link, _)| link);
-            let mut links = links.chain(&*self.links);
-            let link = links.find(|it| it.id().is_some_and(is_named)).cloned();
-            return link
-                .ok_or_else(|| format!("{node:?} is not in the peer list: choose a listed node"));
+        let is_named = |link: &&Link| node.is_some() && link.id().map(NodeId::as_str) == node;
+        if let Some(link) = self.links.iter().find(is_named) {
+            return Ok(link.clone());
         }
-        let answers = answers?;
+        let answers = self.survey(self.search_time(), |_| false).await?;
+        if let Some(node) = node {
+            let link = answers.iter().map(|(link, _)| link).find(is_named).cloned();
+            return link
+                .ok_or_else(|| format!("{node:?} is neither a member nor in the peer list"));
+        }
         let cluster = Cluster::of(&answers);
         // A node whose state differs from that of a majority is not ready, however much it has applied.
         let rank = |it: &Report| (!cluster.is_foreign(it), it.unready.is_none(), it.applied);

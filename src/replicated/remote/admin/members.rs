@@ -56,12 +56,12 @@ impl Admin {
         let (mut deadline, mut may_have_begun) = (Instant::now() + self.timeout(), false);
         loop {
             let error = match self.ask_leader(&change).await {
-                Ok((progress, answers)) => {
+                Ok((progress, reports)) => {
                     (change.accepted, may_have_begun) = (Some(progress.accepted), true);
                     if progress.is_advancing {
                         deadline = Instant::now() + self.timeout();
                     }
-                    match unfinished(&change, progress, &answers) {
+                    match unfinished(&change, progress, &reports) {
                         Some(cause) => RequestError::Unavailable(cause),
                         None => return Ok(()),
                     }
@@ -79,12 +79,11 @@ impl Admin {
         }
     }
 
-    /// Also returns the answers of all nodes from just before the request.
-    async fn ask_leader(&self, change: &Change) -> Result<(Progress, Vec<Answer>), RequestError> {
+    /// Also returns the reports of the cluster's nodes from just before the request.
+    async fn ask_leader(&self, change: &Change) -> Result<(Progress, Vec<Report>), RequestError> {
         // A change takes several rounds, and the node to be replaced may be frozen.
-        let answers = self
-            .survey(STATUS_WAIT.max(self.timeout() / 8), |_| false)
-            .await;
+        let wait = (self.timeout() / 8).clamp(STATUS_WAIT, STATUS_WAIT * 4);
+        let answers = self.survey(wait, |_| false).await;
         let answers = answers.map_err(RequestError::Unavailable)?;
         let cluster = Cluster::of(&answers);
         let ours = || reports(&answers).filter(|(_, it)| !cluster.is_foreign(it));
@@ -93,7 +92,7 @@ impl Admin {
         let (link, _) = leader.ok_or_else(|| RequestError::Unavailable(no_leader(&answers)))?;
         if change.accepted.is_none() {
             ours().try_for_each(|(_, it)| check_release(it))?;
-            self.check_new_node(change, &cluster).await?;
+            self.check_new_node(change, &answers).await?;
         }
         let progress = match link {
             Link::Local(.., control) => control.change(change.clone()).await?,
@@ -106,14 +105,14 @@ impl Admin {
                 progress.map_err(|_| RequestError::Unknown(UNREADABLE.to_owned()))?
             }
         };
-        Ok((progress, answers))
+        Ok((progress, ours().map(|(_, it)| it.clone()).collect()))
     }
 
     /// A mistyped address must not enter the cluster, where it would hold up later changes.
     async fn check_new_node(
         &self,
         change: &Change,
-        ours: &Cluster<'_>,
+        answers: &[Answer],
     ) -> Result<(), RequestError> {
         let (Some(address), Some(dialer)) = (&change.address, &self.dialer) else {
             return Ok(());
@@ -126,7 +125,14 @@ impl Admin {
                 "the new node must run, with a list of itself and the members, but cannot be asked: {link}: {cause}"
             ))
         })?;
-        if ours.is_foreign(&report) {
+        // If the new node has founded a cluster by mistake, and is in the operator's list, it can pass for the right cluster.
+        let cluster_of = |it: &Report| {
+            it.membership
+                .is_founded()
+                .then_some(it.membership.cluster_id)
+        };
+        let mut clusters = reports(answers).filter_map(|(_, it)| cluster_of(it));
+        if cluster_of(&report).is_some_and(|own| clusters.any(|it| it != own)) {
             return Err(RequestError::Invalid(format!(
                 "{link} belongs to another cluster: stop it, move its log aside, and start it with a list of itself and the members"
             )));
@@ -146,20 +152,19 @@ fn check_release(report: &Report) -> Result<(), RequestError> {
 }
 
 /// Why the call must not return yet. A node that is down or not ready learns of the change later, and must not hold it up.
-fn unfinished(change: &Change, progress: Progress, answers: &[Answer]) -> Option<String> {
+fn unfinished(change: &Change, progress: Progress, reports: &[Report]) -> Option<String> {
     let id = &change.id;
     let lacks_change = |it: &&Report| {
         let details = it.details.as_ref().filter(|_| it.unready.is_none());
         details.is_some_and(|it| !it.is_stored || it.roster.edition(id) < Some(progress.edition))
     };
-    let all = || reports(answers).map(|(_, it)| it);
-    let unready = match all().find(|it| it.id == *id) {
+    let unready = match reports.iter().find(|it| it.id == *id) {
         Some(report) => report.unready.as_deref(),
         None => Some("it does not answer"),
     };
     let unready = (unready.filter(|_| change.address.is_some()))
         .map(|reason| format!("{id} is a voter, but not ready: {reason}"));
-    let lagging = all().filter(|it| it.id != *id).find(lacks_change);
+    let lagging = reports.iter().filter(|it| it.id != *id).find(lacks_change);
     let lagging = lagging.map(|it| format!("{} has not stored the addresses: see its log", it.id));
     progress.pending.or(unready).or(lagging)
 }

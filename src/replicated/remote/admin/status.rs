@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::report::Details;
 use super::{Answer, Report, failures, reports};
 use crate::replicated::roster::Roster;
 use crate::types::id::{NodeId, quoted};
@@ -21,7 +20,7 @@ pub struct ClusterStatus {
     pub rules: u32,
     /// The members, and the other nodes in the peer list that no operator has removed, sorted by id.
     pub members: Vec<MemberStatus>,
-    /// The value of [`RECOVER_FROM`](crate::guide::replicated_state#recover-with-the-remaining-logs), if there is no leader and
+    /// The value of [`RECOVER_FROM`](crate::guide::operations#recover-with-the-remaining-logs), if there is no leader and
     /// no majority of the voters has answered with their disks. **The silent voters may only be unreachable**, so check that before you
     /// use it.
     pub recover_from: Option<String>,
@@ -65,7 +64,7 @@ pub struct MemberStatus {
     pub position: Option<String>,
     /// The voters with which the node has no connection.
     pub unreachable: Vec<NodeId>,
-    /// Whether the node was started with another list than [`peers`](ClusterStatus::peers). That does no harm while it has its disk.
+    /// Whether the node was started with a list that differs from the requested voters, or from the addresses that it has learned.
     pub has_outdated_list: bool,
     /// The size of the encoded state in the node's last snapshot, if it has one.
     pub state_bytes: Option<u64>,
@@ -140,14 +139,15 @@ impl<'a> Cluster<'a> {
         report.membership.is_founded() && ours != Some(report.membership.cluster_id)
     }
 
-    fn details(&self) -> impl Iterator<Item = &'a Details> {
-        self.reports.iter().filter_map(|it| it.details.as_ref())
-    }
-
-    /// The roster with the newest entry for this node.
+    /// The roster with the newest entry for this node. Among entries from lists, the node's own one is the first to be edited.
     fn roster_for(&self, id: &NodeId) -> Option<&'a Roster> {
-        let rosters = self.details().map(|it| &it.roster);
-        rosters.max_by_key(|it| it.edition(id))
+        let roster = |it: &&'a Report| Some((&it.details.as_ref()?.roster, it.id == *id));
+        let rosters = self.reports.iter().filter_map(roster);
+        Some(
+            rosters
+                .max_by_key(|(it, is_own)| (it.edition(id), *is_own))?
+                .0,
+        )
     }
 
     /// Whether an operator has removed this node, so that only an outdated list names it.

@@ -127,7 +127,7 @@ part model-log shared 'the model check of the replicated log' "${election[@]}" '
 part_model_log() { model log::; }
 
 part model-register shared 'the model check of elections through a register' "${search[@]}" 'src/register_election*' 'tests/model/register*' \
-  'src/election/delay_history*' 'src/election/host_health*' 'src/election/lag*' 'src/election/timestamp*'
+  'src/election/delay_history*' 'src/election/lag*' 'src/election/timestamp*'
 part_model_register() { model register::; }
 
 part seeds shared 'all other randomized tests, with more seeds'

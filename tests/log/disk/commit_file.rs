@@ -82,6 +82,7 @@ fn the_samples_with_a_checkpoint_are_read_whole_and_written_unchanged() {
     for name in [
         "store/commit_with_history.hex",
         "store/commit_with_fields.hex",
+        "store/commit_with_executable.hex",
     ] {
         let [old, new] = [NodeFolder::new(), NodeFolder::new()];
         drop(Store::open(&old));

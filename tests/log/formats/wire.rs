@@ -100,7 +100,7 @@ fn all_kinds() -> Vec<RaftMessage<u64>> {
     .collect()
 }
 
-fn notes() -> [Note; 6] {
+fn notes() -> [Note; 7] {
     let (term, round, rules) = (7, 4, 2);
     let subject = Subject {
         index: 9,
@@ -154,13 +154,15 @@ fn notes() -> [Note; 6] {
         Note::Findings {
             findings: vec![finding],
         },
+        Note::Roster {
+            data: "list".into(),
+        },
     ]
 }
 
 #[test]
 fn a_later_release_can_add_a_field_to_each_note() {
-    let data = "list".into();
-    for note in notes().into_iter().chain([Note::Roster { data }]) {
+    for note in notes() {
         let mut bytes = note.encode().to_vec();
         // A map of one entry has the name of the kind, and then the map of its fields.
         let fields = 2 + usize::from(bytes[1] & 0x1f);
@@ -329,6 +331,7 @@ fn the_raft_wire_format_does_not_change() {
         "farewell",
         "samples",
         "findings",
+        "roster",
     ];
     for (name, message) in names.into_iter().zip(all_kinds()) {
         let name = format!("payloads/{name}.hex");

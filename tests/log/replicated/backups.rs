@@ -221,16 +221,24 @@ async fn a_stored_backup_still_restores() {
         ("store/replicated_backup.hex", false),
         ("store/named_backup.hex", true),
         ("store/backup_with_header.hex", true),
+        ("store/backup_with_label.hex", true),
     ] {
         let [old, new, other] = [(); 3].map(|()| Folder::new());
         let file = old.join("backup");
         if !support::sample::folder().join(name).exists() {
+            fs::write(&file, sample("store/backup_with_header.hex")).unwrap();
+            Replicated::<Bank>::restore(alone(&old), &file)
+                .await
+                .unwrap();
             let node = Running::start(&alone(&old));
-            node.bank.write(deposit(5)).await.unwrap();
             node.bank.backup(&file).await.unwrap();
             assert_sample(name, &fs::read(&file).unwrap());
         }
         fs::write(&file, sample(name)).unwrap();
+        let is_stale = streamraft::replicated::BackupInfo::read(&file)
+            .unwrap()
+            .is_stale;
+        assert_eq!(is_stale, name.contains("label").then_some(false));
         let elsewhere = Replicated::<Bank>::restore(staging(&other), &file).await;
         assert_eq!(elsewhere.is_err(), is_named, "{name}");
         Replicated::<Bank>::restore(alone(&new), &file)

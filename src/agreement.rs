@@ -104,6 +104,16 @@ pub struct Wants {
     pub digest: Option<Subject>,
     /// [`Machine::failed`] must return to 0.
     pub forgets_failure: bool,
+    pub review: Review,
+}
+
+/// What the comparisons have found out about this node's state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Review {
+    /// This node is the only voter, or it or its leader has disabled the comparisons.
+    pub is_uncompared: bool,
+    /// The entry and the complete hash of the [`Checkpoint`].
+    pub checkpoint: Option<(u64, u64)>,
 }
 
 #[derive(Debug)]
@@ -239,7 +249,10 @@ impl<I: Id> Agreement<I> {
             releases.poll(now, cluster, &mut self.outbox);
         }
         (self.member).judge(cluster, machine, releases.as_deref(), &mut self.history);
-        self.member.request_digest(now, machine)
+        Wants {
+            review: self.member.review(cluster, machine, &self.history),
+            ..self.member.request_digest(now, machine)
+        }
     }
 
     /// Answers a new question, and the same one again if the digest has changed since.

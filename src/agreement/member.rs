@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::releases::Releases;
-use super::{Cluster, History, Machine, Question, Standing, Subject, Verdict, Wants};
+use super::{Cluster, History, Machine, Question, Review, Standing, Subject, Verdict, Wants};
 use crate::types::id::Id;
 
 /// How long a node waits before it repeats a digest that has failed.
@@ -71,6 +71,23 @@ impl Member {
         match history.standing {
             it if it.awaits_confirmation() && self.is_presumed => Standing::Doubted,
             it => it,
+        }
+    }
+
+    #[inline]
+    pub(super) fn review<I: Id>(
+        &self,
+        cluster: &Cluster<'_, I>,
+        machine: &Machine<'_>,
+        history: &History,
+    ) -> Review {
+        let is_alone = cluster.state.voters() == std::slice::from_ref(cluster.me);
+        Review {
+            is_uncompared: is_alone || !machine.compares || self.verdict.0 == Verdict::Never,
+            checkpoint: history
+                .checkpoint
+                .as_ref()
+                .map(|it| (it.index, it.complete)),
         }
     }
 

@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
 use std::time::Instant;
 
 use super::client::Client;
@@ -11,12 +12,12 @@ use super::feed::Feeder;
 use super::links::Links;
 use super::replication::Replication;
 use super::session::Sessions;
-use crate::agreement::{Digest, Machine, Standing};
+use crate::agreement::{Digest, Machine, Review, Standing};
 #[cfg(feature = "serde")]
 use crate::diagnostics::rate_limit::FaultLog;
 use crate::types::id::Id;
 
-/// Shared by a node and its clients. A change wakes nobody: the node looks at each heartbeat, and before it takes requests.
+/// Shared by a node and its clients. A change does not wake the node, which looks at each heartbeat, and before it takes requests.
 #[derive(Debug, Default)]
 pub(super) struct SharedRules {
     /// The newest rules that the state machine knows.
@@ -28,6 +29,8 @@ pub(super) struct SharedRules {
     cluster_id: AtomicU32,
     skips_digests: AtomicBool,
     is_doubted: AtomicBool,
+    /// With the state machine that waits for its next change.
+    review: Mutex<(Review, Option<Waker>)>,
     /// The requested digest must be thorough.
     is_thorough: AtomicBool,
     digest: Mutex<Option<Arc<Digest>>>,
@@ -110,7 +113,15 @@ impl<I: Id> Client<I> {
         self.rules.is_doubted.load(SeqCst)
     }
 
-    /// Sets whether this node's state is [compared](crate::guide::operations#replicas-that-differ) with that of the
+    /// Calls `waker` at the next change of the result.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn review(&self, waker: &Waker) -> Review {
+        let mut review = lock(&self.rules.review);
+        review.1 = Some(waker.clone());
+        review.0
+    }
+
+    /// Sets whether this node's state is [compared](crate::guide::replicated_state#replicas-that-differ) with that of the
     /// other replicas. The default is `true`.
     pub fn compare_states(&self, compares: bool) {
         self.rules.skips_digests.store(!compares, SeqCst);
@@ -153,6 +164,10 @@ impl SharedRules {
             (links.agreement.iter()).any(|it| it.history.standing != Standing::Trusted);
         if self.is_doubted.load(SeqCst) != is_doubted {
             self.is_doubted.store(is_doubted, SeqCst);
+        }
+        let mut review = lock(&self.review);
+        if std::mem::replace(&mut review.0, wants.review) != wants.review {
+            review.1.take().into_iter().for_each(Waker::wake);
         }
         if wants.forgets_failure {
             self.failed.store(0, SeqCst);

@@ -1,14 +1,21 @@
 //! Takes the state as it is now for a snapshot, a digest or a backup, so that the rest of that work does not delay commands.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Once;
 use std::sync::mpsc::sync_channel;
+use std::time::Duration;
 
 use super::state::State;
+use super::stored::Stored;
 use crate::encoding::document::{Specimen, Value};
 use crate::runtime::blocking;
+use crate::runtime::clock::now;
 
 /// From this size on, a state is checked, hashed and freed on another thread, while commands continue.
 const LARGE: usize = 256 << 10;
+
+/// After a pause of this length, which is about the longest write of etcd, the process logs once how to avoid it.
+const LONG_PAUSE: Duration = Duration::from_millis(100);
 
 /// The remaining work on a state, which does not need the original.
 pub(super) struct Capture<R> {
@@ -57,6 +64,32 @@ impl<R: Send + 'static> Capture<R> {
         }
     }
 
+    /// Calls `begin` with the [twin](super::twin) once that has all commands so far. Without a twin, `begin` gets the serving copy.
+    pub(super) fn of(
+        stored: &Stored,
+        begin: impl FnOnce(&dyn State) -> Self + Send + 'static,
+    ) -> Self {
+        let Some(twin) = stored.twin.upgrade().filter(|it| !it.has_failed()) else {
+            let (began, capture) = (now(), begin(&*stored.state));
+            if capture.is_slow {
+                log_long_pause(now() - began);
+            }
+            return capture;
+        };
+        let (give, take) = sync_channel(1);
+        twin.visit(move |state| {
+            // The node may have ended.
+            let _ = give.send(begin(&**state));
+            Ok(())
+        });
+        take.try_recv().unwrap_or_else(|_| {
+            let failed = |_| Finished::failed("its second copy has just been dropped".to_owned());
+            let work = Box::new(move || take.recv().map_or_else(failed, Self::finish_blocking));
+            let is_slow = true;
+            Self { is_slow, work }
+        })
+    }
+
     /// Finishes the work on this thread.
     pub(super) fn finish_blocking(self) -> Finished<R> {
         (self.work)()
@@ -92,6 +125,16 @@ impl<T: Send + 'static> Drop for Discarded<T> {
         let value = self.0.take();
         // If no thread can be started, this call drops the value.
         let _ = blocking::run("state-free", blocking::with_context(move || drop(value)));
+    }
+}
+
+fn log_long_pause(pause: Duration) {
+    static LOGGED: Once = Once::new();
+    if pause >= LONG_PAUSE {
+        LOGGED.call_once(|| tracing::warn!(
+            "this node has paused its writes and reads for {pause:.0?} to encode its state. To avoid that, start it in a cluster with \
+             `StateMachine::NO_SIDE_EFFECTS` if `apply` has none, or implement `StateMachine::cheap_copy`"
+        ));
     }
 }
 

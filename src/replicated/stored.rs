@@ -7,11 +7,14 @@
 //! | that many | the sessions, which include the active rules |
 //! | the rest | the state, as a [document](super::document) |
 
+use std::sync::Weak;
+
 use bytes::{Buf, Bytes};
 
 use super::capture::Capture;
 use super::document::{self, Draft, Specimen};
 use super::state::{State, StateType};
+use super::twin::Twin;
 use crate::raft::Sessions;
 use crate::raft::relay::new_sessions;
 use crate::types::message::LogPosition;
@@ -26,6 +29,8 @@ pub(super) struct Stored {
     pub(super) position: LogPosition,
     /// A command has failed halfway, so nobody may read the state.
     pub(super) is_broken: bool,
+    /// It has been sent every command that `state` has.
+    pub(super) twin: Weak<Twin>,
 }
 
 impl Stored {
@@ -35,6 +40,7 @@ impl Stored {
             state,
             position: LogPosition::default(),
             is_broken: false,
+            twin: Weak::new(),
         }
     }
 
@@ -66,6 +72,7 @@ impl Stored {
             sessions,
             position,
             is_broken: false,
+            twin: Weak::new(),
         })
     }
 
@@ -85,17 +92,18 @@ impl Stored {
         inspect: impl FnOnce(&Specimen) -> bool + Send + 'static,
     ) -> Capture<Bytes> {
         let (sessions, of) = (sessions.encode(), self.state.state_type());
-        Capture::new(&*self.state, Specimen::storable, move |state| {
+        let finish = move |state: Specimen| {
             if !inspect(&state) {
                 return Err("nobody waits for it".to_owned());
             }
             Ok(join(&sessions, state.finish(of.decoder, of.id)?))
-        })
+        };
+        Capture::of(self, |it| Capture::new(it, Specimen::storable, finish))
     }
 }
 
 /// The sessions and the state of a snapshot.
-fn split(snapshot: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
+pub(super) fn split(snapshot: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
     let mut rest = snapshot.strip_prefix(&MAGIC).ok_or(
         "it was written by a newer release or through the byte-level API: run the program that wrote it",
     )?;

@@ -52,6 +52,9 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
         let is_wanted =
             is_due || has_compared && self.check.is_none() && self.snapshots.is_nearly_due();
         self.has_compared_new_command |= effort.is_some() && self.last_command > self.replayed;
+        if effort.is_some() {
+            self.trade_for_digest().await;
+        }
         if is_due && !matches!(effort, Some(Effort::Quick(_))) {
             self.take_snapshot().await;
         }
@@ -69,7 +72,7 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
             self.digests
                 .add(async move { awaited.await.unwrap_or_else(failed) });
         } else {
-            let capture = capture(index, &*stored.state, effort);
+            let capture = Capture::of(&stored, move |it| capture(index, it, effort));
             self.digests.add(async { capture.finish().await.result });
         }
         Ok(())
@@ -176,6 +179,8 @@ pub(super) struct Digests<I> {
     running: Vec<(Request, Task<Result<Digest, String>>)>,
     /// The digest that began last. A node keeps only one digest, so an older one that ends later must not replace it.
     newest: Request,
+    /// Its entry and complete hash, from its report until a majority has confirmed it.
+    pub(super) reported: Option<(u64, u64)>,
     may_abridge: Arc<AtomicBool>,
     lines: LineBudget,
 }
@@ -186,6 +191,7 @@ impl<I: Id> Digests<I> {
             client,
             running: Vec::new(),
             newest: (0, false),
+            reported: None,
             may_abridge: Arc::new(true.into()),
             lines: LineBudget::default(),
         }
@@ -205,7 +211,7 @@ impl<I: Id> Digests<I> {
             return None;
         }
         if self.running.len() < MAX_RUNNING {
-            self.newest = (index, is_thorough);
+            (self.newest, self.reported) = ((index, is_thorough), None);
             return Some(self.effort(is_thorough));
         }
         if self.lines.take(now()).is_ok() {
@@ -234,7 +240,10 @@ impl<I: Id> Digests<I> {
             }
             match result {
                 _ if *request != self.newest => {}
-                Ok(digest) => self.client.report_digest(digest),
+                Ok(digest) => {
+                    self.reported = Some((digest.index, digest.complete));
+                    self.client.report_digest(digest);
+                }
                 Err(_) => self.client.abstain(request.0),
             }
             false

@@ -3,7 +3,7 @@
 use super::Machine;
 use crate::raft::SnapshotPart;
 use crate::replicated::capture::Discarded;
-use crate::replicated::stored::Stored;
+use crate::replicated::stored::{Stored, split};
 use crate::types::id::Id;
 
 impl<I: Id + Send + Sync + 'static> Machine<I> {
@@ -26,7 +26,7 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
         let (snapshot, position) = (std::mem::take(&mut self.incoming), part.snapshot.position);
         let may_drop = |loss: &str| self.acceptance.check_loss(position.index, &snapshot, loss);
         let restored = Stored::decode_dropping(self.state_type, &snapshot, position, may_drop);
-        let restored =
+        let mut restored =
             restored.map_err(|it| format!("snapshot at entry {}: {it}", position.index))?;
         let was_large = self.snapshots.is_large();
         self.snapshots.on_restored(position.index, snapshot.len());
@@ -34,7 +34,19 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
             .take_if(|it| it.checkpoint.index <= position.index);
         self.last_command = 0;
         self.client.report_rules(&restored.sessions);
-        let replaced = std::mem::replace(self.stored.acquire().await, restored);
+        let stored = self.stored.acquire().await;
+        restored.twin = std::mem::take(&mut stored.twin);
+        if let Some(twin) = &self.twin {
+            let of = self.state_type;
+            twin.visit(move |state| {
+                // The old state is freed first, to lower the peak of memory.
+                *state = (of.default)();
+                *state =
+                    (of.decode_again)(split(&snapshot)?.1).ok_or("it cannot load a snapshot")?;
+                Ok(())
+            });
+        }
+        let replaced = std::mem::replace(stored, restored);
         if was_large {
             drop(Discarded(Some(replaced)));
         }

@@ -10,6 +10,8 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
     /// Protects the commands that a stopped node has applied against a changed `apply`.
     pub(super) async fn save(&mut self, request: SaveRequest) {
         request.is_taken.raise();
+        // No comparison follows, so only the copy that has served may be stored.
+        self.twin = None;
         // This wakes the remote watchers, which would otherwise miss changes while this node hashes its state.
         self.changes.send_modify(|_| {});
         let saved = if self.last_command <= request.covered {

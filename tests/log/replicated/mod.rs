@@ -30,6 +30,7 @@ mod slow_nodes;
 mod stand_in;
 mod stuck_follower;
 mod testing;
+mod twins;
 mod upgrades;
 mod watchers;
 

@@ -71,6 +71,7 @@ pub(super) enum NewWrite {
 impl StateMachine for New {
     type Command = NewWrite;
     type Answer = Answer;
+    const NO_SIDE_EFFECTS: bool = true;
 
     fn apply(&mut self, command: NewWrite, rules: u32) -> Answer {
         match command {
@@ -95,6 +96,7 @@ pub(super) struct Bad {
 impl StateMachine for Bad {
     type Command = Write;
     type Answer = Answer;
+    const NO_SIDE_EFFECTS: bool = true;
 
     fn apply(&mut self, command: Write, rules: u32) -> Answer {
         self.registers.surcharge += u64::from(self.registers.count < REWRITTEN.get());

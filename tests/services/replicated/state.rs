@@ -53,6 +53,8 @@ impl StateMachine for Registers {
     type Command = Write;
     /// The position of the command, and the previous value of its key.
     type Answer = (u64, Option<Value>);
+    /// A second run of a command only compares it with the list of applied commands.
+    const NO_SIDE_EFFECTS: bool = true;
 
     fn apply(&mut self, command: Write, _: u32) -> Self::Answer {
         let (key, op, value) = match command {

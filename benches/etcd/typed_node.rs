@@ -121,6 +121,7 @@ enum Command {
 impl<M: Map> StateMachine for Users<M> {
     type Command = Command;
     type Answer = ();
+    const NO_SIDE_EFFECTS: bool = true;
 
     fn apply(&mut self, command: Command, _: u32) {
         match command {

@@ -65,6 +65,7 @@ impl StateMachine for Bank {
     type Command = Command;
     /// The recipient's new balance, or the reason why the bank has rejected the command.
     type Answer = Result<u64, String>;
+    const NO_SIDE_EFFECTS: bool = true;
 
     fn apply(&mut self, command: Command, _rules: u32) -> Self::Answer {
         match command {

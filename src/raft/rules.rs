@@ -121,7 +121,7 @@ impl<I: Id> Client<I> {
         review.0
     }
 
-    /// Sets whether this node's state is [compared](crate::guide::replicated_state#replicas-that-differ) with that of the
+    /// Sets whether this node's state is [compared](crate::guide::operations#replicas-that-differ) with that of the
     /// other replicas. The default is `true`.
     pub fn compare_states(&self, compares: bool) {
         self.rules.skips_digests.store(!compares, SeqCst);

@@ -12,6 +12,7 @@ enum Command { Deposit { to: String, amount: u64 }, Invoice { number: u64 } }
 impl StateMachine for Bank {
     type Command = Command;
     type Answer = u64;
+    const NO_SIDE_EFFECTS: bool = true;
     fn apply(&mut self, command: Command, _rules: u32) -> u64 {
         match command {
             Command::Deposit { to, amount } => {
@@ -102,6 +103,7 @@ struct Bank { accounts: BTreeMap<String, u64>, invoices: Vec<u64> }
 impl StateMachine for Bank {
     type Command = Command;
     type Answer = u64;
+    const NO_SIDE_EFFECTS: bool = true;
     const RULES: u32 = 2;
     fn apply(&mut self, command: Command, rules: u32) -> u64 {
         match command {

@@ -235,9 +235,7 @@ async fn a_stored_backup_still_restores() {
             assert_sample(name, &fs::read(&file).unwrap());
         }
         fs::write(&file, sample(name)).unwrap();
-        let is_stale = streamraft::replicated::BackupInfo::read(&file)
-            .unwrap()
-            .is_stale;
+        let is_stale = BackupInfo::read(&file).unwrap().is_stale;
         assert_eq!(is_stale, name.contains("label").then_some(false));
         let elsewhere = Replicated::<Bank>::restore(staging(&other), &file).await;
         assert_eq!(elsewhere.is_err(), is_named, "{name}");

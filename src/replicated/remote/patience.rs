@@ -67,6 +67,10 @@ impl Patience {
         Ok(done)
     }
 
+    pub(super) fn restart(&mut self) {
+        self.progress_at = Instant::now();
+    }
+
     pub(super) fn silence(&self) -> Duration {
         self.progress_at.elapsed()
     }

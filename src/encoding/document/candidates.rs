@@ -1,5 +1,6 @@
 //! Finds the fields of a document that could hold their defaults. Only fields that all have the same value can all have their default.
 
+use std::iter::once;
 use std::ops::Range;
 
 use super::difference::summary;
@@ -36,8 +37,9 @@ pub(super) struct Cell<'a> {
     mark: u64,
     is_unordered: bool,
     key_len: usize,
-    /// The offsets of the fields, if they have the same value.
-    starts: Vec<usize>,
+    /// The offsets of the fields, if they have the same value. Most cells of a command have only the first, which needs no allocation.
+    first_start: usize,
+    later_starts: Vec<usize>,
     /// Some of them are entries of a map, or variants, that only have the name of a field.
     has_data: bool,
 }
@@ -94,14 +96,17 @@ pub(super) fn cells(draft: &Draft) -> Result<Vec<Cell<'_>>, String> {
             mark: value.map_or(0, |value| mark(value, is_unordered)),
             is_unordered,
             key_len: field.key.len(),
-            starts: Vec::new(),
+            first_start: field.key.start,
+            later_starts: Vec::new(),
             has_data: false,
         });
-        if cell.has_value(value, is_unordered) {
-            cell.starts.push(field.key.start);
+        if cell.first_start == field.key.start {
+            cell.has_data = !notes.has(field, IS_FIELD);
+        } else if cell.has_value(value, is_unordered) {
+            cell.later_starts.push(field.key.start);
             cell.has_data |= !notes.has(field, IS_FIELD);
         } else if cell.value.is_some() {
-            (cell.value, cell.starts) = (None, Vec::new());
+            (cell.value, cell.later_starts) = (None, Vec::new());
         }
     })?;
     let mut cells = Vec::from_iter(cells.rows.into_iter().map(|(_, cell)| cell));
@@ -118,7 +123,7 @@ pub(super) fn cells(draft: &Draft) -> Result<Vec<Cell<'_>>, String> {
 /// One group for each field of each type or variant, so that a variant's new field is not tested with a required field of another one.
 /// Without kinds, one group for each place, or for each of its ids. The fingerprint depends on those groups and their order.
 pub(super) fn groups<'c, 'a>(cells: &'c [Cell<'a>]) -> Vec<Group<'c, 'a>> {
-    let mut groups = Vec::new();
+    let mut groups = Vec::with_capacity(cells.len());
     for cells in cells.chunk_by(|a, b| (a.place, a.kind) == (b.place, b.kind)) {
         let kind = cells.first().map(|it| it.kind).filter(|kind| *kind != 0);
         let by_id = cells.chunk_by(|a, b| a.id == b.id);
@@ -150,8 +155,10 @@ impl<'c, 'a> Group<'c, 'a> {
     }
 
     fn keys(&self) -> impl Iterator<Item = Range<usize>> {
-        let cells = self.cells.iter();
-        cells.flat_map(|cell| cell.starts.iter().map(|at| *at..at + cell.key_len))
+        self.cells.iter().flat_map(|cell| {
+            let starts = once(&cell.first_start).chain(&cell.later_starts);
+            starts.map(|at| *at..at + cell.key_len)
+        })
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = Range<usize>> {

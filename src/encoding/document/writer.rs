@@ -24,6 +24,10 @@ const MAX_FLATTENED: usize = 64;
 /// From this number of entries on, the writer caches the declared names in as many slots.
 const SLOTS: usize = 1_024;
 
+/// The initial room for bytes and for the notes of entries. A command with one record fits, and so needs no reallocation.
+const FIRST_BYTES: usize = 512;
+const FIRST_ENTRIES: usize = 32;
+
 impl<T: Serialize> Value for T {
     fn plain(&self, max_levels: usize) -> Result<Vec<u8>, String> {
         let mut pass = Pass::new(Writer::<false>::default(), Mode::Fast, max_levels);
@@ -39,7 +43,8 @@ impl<T: Serialize> Value for T {
         skipped: Option<BTreeSet<u64>>,
     ) -> Result<Draft, String> {
         let mut pass = Pass::new(Writer::<true>::default(), mode, max_levels);
-        pass.observer.bytes.reserve(128);
+        pass.observer.bytes.reserve(FIRST_BYTES);
+        pass.observer.notes.entries.reserve(FIRST_ENTRIES);
         pass.observer.notes.skipped = skipped;
         let mut digest = pass.value(self).ok();
         pass.observer.check()?;

@@ -27,6 +27,7 @@ mod learned;
 mod notes;
 mod records;
 mod specimen;
+mod streamed;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -49,6 +50,8 @@ use records::{Cursor, MAX_DEPTH};
 pub(crate) use specimen::FieldHash;
 #[cfg(any(test, feature = "replicated"))]
 pub(crate) use specimen::Specimen;
+#[cfg(any(test, feature = "replicated"))]
+pub(crate) use streamed::streamed_hash;
 
 /// How many fields of one document are tested at most. Each test decodes the whole document.
 const MAX_TESTS: usize = 1_024;
@@ -163,13 +166,15 @@ pub(crate) fn describe_loss(fields: &[String]) -> String {
 }
 
 /// Decodes a document, and also returns the names of up to `limit` fields with data that the type has dropped.
+///
+/// A limit of 0 is for a document that the same type has accepted before. It skips that search, and the check of the depth.
 #[inline]
 pub(crate) fn decode_lossy<T: Serialize + DeserializeOwned>(
     document: &[u8],
     limit: usize,
 ) -> Result<(T, Vec<String>), String> {
     // The limit of `rmp_serde` does not count enums, so a client could overflow the stack with a recursive one.
-    if document.len() > MAX_DEPTH {
+    if limit > 0 && document.len() > MAX_DEPTH {
         records::depth(&mut Cursor::new(document), 1, MAX_DEPTH)?;
     }
     let decoder = Decoder::of::<T>();
@@ -180,7 +185,10 @@ pub(crate) fn decode_lossy<T: Serialize + DeserializeOwned>(
             (from_bytes(&rest)?, Cow::Owned(rest))
         }
     };
-    let lost = lost_fields(&rest, &value, decoder, limit)?;
+    let lost = match limit {
+        0 => Vec::new(),
+        _ => lost_fields(&rest, &value, decoder, limit)?,
+    };
     Ok((value, lost))
 }
 

@@ -12,6 +12,9 @@ use crate::raft::relay::Decode;
 
 /// The state of any [`StateMachine`].
 pub(super) trait State: Any + Value + Send + Sync {
+    /// See [`document::streamed_hash`].
+    fn streamed_hash(&self) -> Option<u64>;
+
     fn state_type(&self) -> &'static StateType;
 
     /// Decodes and applies a command, and returns the encoded answer and its digest. Fails if the command cannot be decoded.
@@ -25,6 +28,10 @@ pub(super) trait State: Any + Value + Send + Sync {
 }
 
 impl<T: StateMachine> State for T {
+    fn streamed_hash(&self) -> Option<u64> {
+        document::streamed_hash(self)
+    }
+
     fn state_type(&self) -> &'static StateType {
         StateType::of::<T>()
     }
@@ -39,19 +46,13 @@ impl<T: StateMachine> State for T {
     }
 
     fn apply_again(&mut self, command: &[u8], rules: u32) -> Option<u64> {
-        let answer = self.apply(decode_again(command)?, rules);
+        let answer = self.apply(document::decode_lossy(command, 0).ok()?.0, rules);
         Some(answer::digest(&answer).unwrap_or(0))
     }
 
     fn boxed_copy(&self) -> Option<Box<dyn State>> {
         Some(Box::new(self.cheap_copy()?))
     }
-}
-
-/// Decodes a document that this node has accepted before. It skips the search for lost fields, unless the type denies unknown ones.
-fn decode_again<V: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<V> {
-    let lossy = || Some(document::decode_lossy(bytes, usize::MAX).ok()?.0);
-    document::from_bytes(bytes).ok().or_else(lossy)
 }
 
 impl dyn State {
@@ -71,8 +72,7 @@ pub(super) struct StateType {
     pub(super) has_no_side_effects: bool,
     pub(super) decoder: Decoder<'static>,
     pub(super) default: fn() -> Box<dyn State>,
-    pub(super) decode: fn(&[u8]) -> Decoded,
-    pub(super) decode_again: fn(&[u8]) -> Option<Box<dyn State>>,
+    pub(super) decode: fn(&[u8], usize) -> Decoded,
     /// Fails if a command cannot be decoded.
     pub(super) check_command: Decode,
 }
@@ -86,11 +86,10 @@ impl StateType {
                 has_no_side_effects: T::NO_SIDE_EFFECTS,
                 decoder: Decoder::of::<T>(),
                 default: || Box::new(T::default()),
-                decode: |bytes| {
-                    let (state, lost) = document::decode_lossy::<T>(bytes, usize::MAX)?;
+                decode: |bytes, limit| {
+                    let (state, lost) = document::decode_lossy::<T>(bytes, limit)?;
                     Ok((Box::new(state), lost))
                 },
-                decode_again: |bytes| Some(Box::new(decode_again::<T>(bytes)?)),
                 check_command: |it| {
                     let decoded = document::caught(|| document::decode::<T::Command>(it).map(drop));
                     decoded.map_err(|cause| Undecodable { cause })

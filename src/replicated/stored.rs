@@ -49,22 +49,25 @@ impl Stored {
         snapshot: &[u8],
         position: LogPosition,
     ) -> Result<Self, String> {
-        Self::decode_dropping(of, snapshot, position, |loss| Err(undecodable(loss)))
+        let refuse = |loss: &str| Err(undecodable(loss));
+        Self::decode_dropping(of, snapshot, position, Some(refuse))
     }
 
-    /// If the state's type would lose data of the snapshot, `may_drop` gets a description of that loss, and decides.
+    /// If the state's type would lose data of the snapshot, `may_drop` gets a description of that loss, and decides. Without
+    /// `may_drop`, no loss is searched for.
     pub(super) fn decode_dropping(
         of: &StateType,
         snapshot: &[u8],
         position: LogPosition,
-        may_drop: impl FnOnce(&str) -> Result<(), String>,
+        may_drop: Option<impl FnOnce(&str) -> Result<(), String>>,
     ) -> Result<Self, String> {
         let (sessions, state) = split(snapshot)?;
         // The sessions come first, because newer rules explain a state that cannot be read.
         let sessions = Sessions::decode(new_sessions(of.rules).limits(), sessions);
         let sessions = sessions.map_err(|error| error.to_string())?;
-        let (state, lost) = (of.decode)(state).map_err(|error| undecodable(&error))?;
-        if !lost.is_empty() {
+        let limit = if may_drop.is_some() { usize::MAX } else { 0 };
+        let (state, lost) = (of.decode)(state, limit).map_err(|error| undecodable(&error))?;
+        if let Some(may_drop) = may_drop.filter(|_| !lost.is_empty()) {
             may_drop(&document::describe_loss(&lost))?;
         }
         Ok(Self {

@@ -206,7 +206,7 @@ impl<'a, const HAS_COLUMNS: bool> Walk<'a, HAS_COLUMNS> {
 }
 
 #[inline]
-fn scalar_hash(marker: u8, content: &[u8]) -> u64 {
+pub(super) fn scalar_hash(marker: u8, content: &[u8]) -> u64 {
     match marker {
         // Zero, null and `false`.
         0x00 | 0xc0 | 0xc2 => 0,

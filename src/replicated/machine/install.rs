@@ -25,6 +25,7 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
         }
         let (snapshot, position) = (std::mem::take(&mut self.incoming), part.snapshot.position);
         let may_drop = |loss: &str| self.acceptance.check_loss(position.index, &snapshot, loss);
+        let may_drop = (!self.has_loaded_before(position.index)).then_some(may_drop);
         let restored = Stored::decode_dropping(self.state_type, &snapshot, position, may_drop);
         let mut restored =
             restored.map_err(|it| format!("snapshot at entry {}: {it}", position.index))?;
@@ -41,8 +42,8 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
             twin.visit(move |state| {
                 // The old state is freed first, to lower the peak of memory.
                 *state = (of.default)();
-                *state =
-                    (of.decode_again)(split(&snapshot)?.1).ok_or("it cannot load a snapshot")?;
+                let decoded = (of.decode)(split(&snapshot)?.1, 0);
+                *state = decoded.map_err(|_| "it cannot load a snapshot")?.0;
                 Ok(())
             });
         }

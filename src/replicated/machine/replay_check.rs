@@ -8,6 +8,7 @@ use crate::agreement::{Checkpoint, Digest, Mismatch};
 use crate::replica::config::invalid_setting;
 use crate::replica::config::parse::entries;
 use crate::replica::{ReplicaConfig, ReplicaError};
+use crate::replicated::executable;
 use crate::replicated::stored::undecodable;
 use crate::types::id::Id;
 
@@ -32,6 +33,18 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
         Ok(())
     }
 
+    /// Whether this executable has written or loaded the snapshot that ends at `index`, and so knows all its fields. Searching it for
+    /// lost fields again would take a fifth of the start.
+    ///
+    /// Its own later checkpoint shows that. Another release stores no snapshot until its replay has reached that checkpoint, but it can
+    /// store one of that very entry.
+    pub(super) fn has_loaded_before(&self, index: u64) -> bool {
+        let is_own = |it: &Digest| it.executable == executable::id(self.state_type);
+        (self.check.as_ref())
+            .is_some_and(|it| index < it.checkpoint.index && is_own(&it.checkpoint))
+            && self.acceptance.accepted.is_empty()
+    }
+
     /// Fails if the entry at `applied` is that of the checkpoint, and the state is another one.
     async fn reach_checkpoint(&mut self, applied: u64) -> Result<(), String> {
         let due = self.check.take_if(|it| it.checkpoint.index <= applied);
@@ -40,6 +53,10 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
             return Ok(());
         };
         let stored = self.stored.acquire().await;
+        // A digest would hold the whole encoded state in memory, and walk it again.
+        if stored.state.streamed_hash() == Some(check.checkpoint.complete) {
+            return Ok(());
+        }
         let effort = Effort::Against(Arc::clone(&check.checkpoint));
         let capture = digests::capture(check.checkpoint.index, &*stored.state, effort);
         let found = capture.finish().await;

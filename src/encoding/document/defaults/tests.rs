@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::encoding::digest::{digest, pair};
 use crate::encoding::document::tests::{Stored, fingerprint, read, types};
-use crate::encoding::document::{Decoder, Specimen, encode};
+use crate::encoding::document::{Decoder, Specimen, encode, streamed_hash};
 use values::Any;
 use values::source::Source;
 
@@ -300,5 +300,24 @@ fn the_hashes_of_fields_stay_as_they_are_also_in_the_pass_of_a_snapshot() {
             })
         };
         assert_eq!(std::array::from_fn(of_type), PINNED_FIELDS);
+    }
+}
+
+#[test]
+fn the_streamed_hash_is_the_complete_one_unless_a_map_looks_like_a_struct() {
+    for (seed, position) in (0..20).flat_map(|seed| (0..Any::TYPES).map(move |it| (seed, it))) {
+        let (name, value) = Any::one(seed, position);
+        if let Ok(complete) = Specimen::new(&value).and_then(|it| it.complete()) {
+            assert_eq!(streamed_hash(&value), Some(complete), "{name}, seed {seed}");
+        }
+    }
+    types! {
+        struct Counts { counts: BTreeMap<String, u8> }
+    }
+    for (key, is_equal) in [("other", true), ("counts", false)] {
+        let counts = [(key.to_owned(), 0)].into();
+        let value = Counts { counts };
+        let complete = Specimen::new(&value).unwrap().complete().ok();
+        assert_eq!(streamed_hash(&value) == complete, is_equal, "{key}");
     }
 }

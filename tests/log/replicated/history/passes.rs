@@ -12,7 +12,7 @@ use streamraft::replicated::{ReplicatedHandle, StateMachine};
 use super::{Lenient, order, refuse, stop};
 use crate::ms;
 use crate::node::Group;
-use crate::replicated::{restart, start, three};
+use crate::replicated::{restart, short_log, start, three};
 
 /// Far more records than a digest decodes to test their fields.
 pub(super) const MANY: u64 = 300;
@@ -199,4 +199,37 @@ async fn a_snapshot_and_a_comparison_that_are_due_together_share_one_pass() {
         let agrees = amount < BULK;
         assert_eq!((late.is_ready(), CAPTURES.get() == 1), (agrees, agrees));
     }
+}
+
+/// Counts the passes that encode it. Each `RELEASE` counts as another executable.
+#[derive(Default, Serialize, Deserialize)]
+struct Sum<const RELEASE: u8>(#[serde(serialize_with = "encode_sum")] u64);
+
+fn encode_sum<S: Serializer>(sum: &u64, to: S) -> Result<S::Ok, S::Error> {
+    PASSES.update(|[encoded, decoded]| [encoded + 1, decoded]);
+    sum.serialize(to)
+}
+
+impl<const RELEASE: u8> StateMachine for Sum<RELEASE> {
+    type Command = u64;
+    type Answer = ();
+
+    fn apply(&mut self, amount: u64, _: u32) {
+        self.0 += amount;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_searches_its_snapshot_for_lost_fields_unless_the_same_executable_has_had_it() {
+    async fn passes<T: StateMachine>(group: &mut Group, id: u64) -> usize {
+        let store = stop(group, id).await;
+        PASSES.take();
+        let back = restart::<T>(group, id, store);
+        group.until(back.caught_up()).await.unwrap();
+        PASSES.take()[0]
+    }
+    let (mut group, [_, id, _], [sum, ..]) = three::<Sum<0>>(short_log()).await;
+    order(&mut group, &sum).await;
+    let same = passes::<Sum<0>>(&mut group, id).await;
+    assert_eq!(passes::<Sum<1>>(&mut group, id).await, same + 1);
 }

@@ -7,7 +7,8 @@ In each round, 64 callers in the leader's process write single records of `typed
 state. Their longest write depends on whether a snapshot or a comparison falls into the round, so those are counted. Then the leader gets
 SIGTERM, while a caller on another node writes every 10 ms.
 The handover lasts until another node leads, the stop until the process has exited, and the start until its first linearizable read.
-With `--baseline`, another build of `typed_node` takes its turns in the same run. The figures are the medians of the rounds.
+The start's CPU time is counted until that read, and again until the node is idle. Memory is the peak of any node during the writes.
+With `--baseline`, another build of `typed_node` takes its turns in the same run, and both begin with the files that it has written. The figures are the medians of the rounds.
 
 It ends only the processes that it has started.
 """
@@ -24,7 +25,7 @@ from pathlib import Path
 
 from clusters import Cluster, now
 from kv import load_average
-from typed import BASELINE, KINDS, Figures, Nodes, build_node, with_cpu
+from typed import BASELINE, KINDS, Figures, Nodes, build_node, cpu_seconds, with_cpu
 
 COLUMNS = {
     "writes per second": ",.0f",
@@ -35,6 +36,9 @@ COLUMNS = {
     "longest write during the stop, ms": ",.0f",
     "stop, s": ".2f",
     "start, s": ".2f",
+    "CPU of the start, s": ".2f",
+    "CPU until idle, s": ".2f",
+    "peak memory, MB": ",.0f",
 }
 
 
@@ -62,9 +66,12 @@ def measure(nodes: Nodes, seconds: float) -> Figures:
     began = now()
     nodes.spawn(leader)
     nodes.await_read(leader)
-    start = now() - began
+    start = [now() - began, cpu_seconds([leader])]
+    nodes.settle()
+    start.append(cpu_seconds([leader]))
     nodes.end()
-    return dict(zip(COLUMNS, [load["per_second"], 1e6 * load["cpu"] / load["count"], load["max_ms"], captures, 1e3 * handover, delay, stop, start]))
+    writes = [load["per_second"], 1e6 * load["cpu"] / load["count"], load["max_ms"], captures]
+    return dict(zip(COLUMNS, [*writes, 1e3 * handover, delay, stop, *start, load["memory"] / 1e6], strict=True))
 
 
 def main() -> None:
@@ -86,10 +93,8 @@ def main() -> None:
         for kind, count, size in product(options.kinds, options.nodes, options.sizes):
             sides = {name: Nodes(node, folder / str(at), kind, size, count) for at, (name, node) in enumerate(builds.items())}
             rounds: dict[str, list[Figures]] = {name: [] for name in sides}
-            for nodes in sides.values():
-                nodes.start()
-                nodes.overwrite(nodes.users)
-                nodes.end()
+            first, *others = sides.values()
+            first.fill(others)
             for number in range(options.rounds):
                 for name in sorted(sides, reverse=number % 2 == 1):
                     rounds[name].append(measure(sides[name], options.seconds))

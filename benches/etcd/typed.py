@@ -13,7 +13,7 @@ With `--baseline PATH`, another build of `typed_node` takes its turns in the sam
 three nodes, and send the same keys and the same JSON. The typed nodes parse it, and etcd stores it as it is. Over gRPC, the callers
 have a connection each, or share eight. All sides sync before they acknowledge. A typed cluster runs only during its own turn, because
 its snapshots and comparisons would take CPU time from etcd. Rates and latencies are the medians of the rounds. CPU time
-is that of all three servers in all rounds, including the snapshots that a load has begun. `--writes-only` measures only the typed
+is that of all three servers in all rounds, including the snapshots that a load has begun. Memory is the peak of any server. `--writes-only` measures only the typed
 API's writes over HTTP, and etcd's over gRPC with a connection for each caller.
 
 **Sizes.** For each size, one caller overwrites the whole state in commands of 100 kB, until every node has taken two snapshots. The pause is the longest
@@ -119,17 +119,26 @@ class Nodes(Kvs):
             self.rest(0.01)
 
     def settle(self) -> None:
-        """Waits until all nodes have applied everything, and none encodes its state."""
+        """Waits until all nodes have applied everything, and none encodes its state or is busy with other work in the background."""
         while True:
             for member in self.members:
                 self.await_read(member)
+            before = cpu_seconds(self.members)
             self.rest(0.2)
-            if not any(map(encoding_threads, self.members)):
+            if cpu_seconds(self.members) - before < 0.08 and not any(map(encoding_threads, self.members)):
                 return
 
     def overwrite(self, count: int) -> None:
         self.ask(self.member(), "POST", f"import/{self.users}/{count}")
         self.settle()
+
+    def fill(self, others: list["Nodes"]) -> None:
+        """Writes the state once, and gives the other clusters a copy of the files, so that all have the same snapshots and logs."""
+        self.start()
+        self.overwrite(self.users)
+        self.end()
+        for other in others:
+            shutil.copytree(self.folder, other.folder, dirs_exist_ok=True)
 
     def stored(self, member: Member) -> int:
         size = 0
@@ -171,13 +180,13 @@ def cpu_seconds(members: list[Member]) -> float:
 
 
 def with_cpu(cluster: Cluster, load: Callable[[], Figures]) -> Figures:
-    """Adds the number of requests, and the CPU time that they have cost the servers."""
+    """Adds the number of requests, the CPU time that they have cost the servers, and the peak memory of any server."""
     before, began = cpu_seconds(cluster.members), now()
     figures = load()
     count = figures.get("count", figures["per_second"] * (now() - began))
     if isinstance(cluster, Nodes):
         cluster.settle()
-    return {**figures, "count": count, "cpu": cpu_seconds(cluster.members) - before}
+    return {**figures, "count": count, "cpu": cpu_seconds(cluster.members) - before, "memory": max(map(peak_memory, cluster.members))}
 
 
 def typed_turn(name: str, nodes: Nodes, bench: str, seconds: float, rows: int | None) -> Rows:
@@ -216,9 +225,7 @@ def compare(options: argparse.Namespace, builds: Builds, folder: Path) -> None:
     turns, rows = [], 1 if options.writes_only else None
     for (prefix, node), kind in product(builds.items(), options.kinds):
         nodes = Nodes(node, folder / f"typed-{len(turns)}", kind, options.megabytes)
-        nodes.start()
-        nodes.overwrite(users)
-        nodes.end()
+        nodes.fill([])
         turns.append(partial(typed_turn, prefix + KINDS[kind], nodes, bench, options.seconds, rows))
     etcds.start()
     sides[0].run("--users", "--requests=1")  # writes each key once
@@ -234,14 +241,15 @@ def compare(options: argparse.Namespace, builds: Builds, folder: Path) -> None:
 
 
 def print_comparison(found: dict[str, list[Figures]]) -> None:
-    print(f"\n| {CALLERS} callers | per second | 99th percentile, ms | longest (by round), ms | CPU per request, µs | snapshots and comparisons per node |")
-    print("|---|---|---|---|---|---|")
+    print(f"\n| {CALLERS} callers | per second | 99th percentile, ms | longest (by round), ms | CPU per request, µs | peak memory, MB | snapshots and comparisons per node |")
+    print("|---|---|---|---|---|---|---|")
     for name, rounds in sorted(found.items()):
         rate, p99, longest = (statistics.median(it[key] for it in rounds) for key in ("per_second", "p99_ms", "max_ms"))
         each = ", ".join(f"{it['max_ms']:.0f}" for it in rounds)
         captures = f"{sum(it['captures'] for it in rounds):.0f}" if "captures" in rounds[0] else ""
         cpu = 1e6 * sum(it["cpu"] for it in rounds) / sum(it["count"] for it in rounds)
-        print(f"| {name} | {rate:,.0f} | {p99:,.1f} | {longest:,.0f} ({each}) | {cpu:,.0f} | {captures} |")
+        memory = max(it["memory"] for it in rounds) / 1e6
+        print(f"| {name} | {rate:,.0f} | {p99:,.1f} | {longest:,.0f} ({each}) | {cpu:,.0f} | {memory:,.0f} | {captures} |")
     print("\n| row | relative to | rate: median (range) | longest: ratio of the medians | rounds with a shorter longest |\n|---|---|---|---|---|")
     pairs = [(name, other) for name in sorted(found) for row, other in RATIOS if name.endswith(row) and not name.startswith("etcd")]
     pairs += [pair for name in sorted(found) for pair in [(ALLOCATORS["jemalloc"] + name, name), (name, BASELINE + name)]]

@@ -2,9 +2,6 @@
 
 use std::any::{Any, TypeId};
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use super::{StateMachine, answer};
 use crate::agreement::Undecodable;
 use crate::encoding::document::{self, Decoder, Value};

@@ -158,9 +158,10 @@ def compare(options: argparse.Namespace, folder: Path) -> None:
         nodes.end()
     if nodes.users:
         print(f"\n| median (range) of the rounds | {' | '.join(BACKUP_COLUMNS)} |\n|---|{'---|' * len(BACKUP_COLUMNS)}")
-        Users(nodes.users, "etcd", etcds, grpc, "etcd", "http://").run("--users", "--requests=1", "--connections=256")  # writes each key once
-        save = [etcdctl, f"--endpoints={client_addresses(etcds)[1]}", "snapshot", "save"]
-        print_backups("etcd", [measure_backup(etcds, save) for _ in range(options.rounds)])
+        if not options.typed_backups_only:
+            Users(nodes.users, "etcd", etcds, grpc, "etcd", "http://").run("--users", "--requests=1", "--connections=256")  # writes each key once
+            save = [etcdctl, f"--endpoints={client_addresses(etcds)[1]}", "snapshot", "save"]
+            print_backups("etcd", [measure_backup(etcds, save) for _ in range(options.rounds)])
         etcds.end()
         for kind in options.kinds:
             compare_backups(options, ({BASELINE: options.baseline} if options.baseline else {}) | {"": node}, kind, folder)
@@ -173,6 +174,7 @@ def main() -> None:
     parser.add_argument("--watchers", type=int, nargs="*", default=[1, 1_000], help="the numbers of watchers")
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=["plain"], help="which maps hold the state of a backup")
     parser.add_argument("--baseline", type=os.path.abspath, help="another build of typed_node, to compare its backups with")
+    parser.add_argument("--typed-backups-only", action="store_true", help="skip etcd's backup, whose records take minutes to write")
     parser.add_argument("--folder", type=os.path.abspath, help="a directory on the disk to measure")
     parser.add_argument("--node", type=os.path.abspath, help="the example typed_node, built already")
     parser.add_argument("--grpc", type=os.path.abspath, help="benches/etcd/grpc, built already")

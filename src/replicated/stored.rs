@@ -89,9 +89,11 @@ impl Stored {
     /// Begins a snapshot that can be finished without the state. Its error is only the cause, without the words of [`unstorable`].
     ///
     /// It has these `sessions`. `inspect` gets the encoded state before it is checked, and returns whether it is still needed.
+    /// Without `may_use_twin`, the serving copy is encoded.
     pub(super) fn capture(
         &self,
         sessions: &Sessions,
+        may_use_twin: bool,
         inspect: impl FnOnce(&Specimen) -> bool + Send + 'static,
     ) -> Capture<Bytes> {
         let (sessions, of) = (sessions.encode(), self.state.state_type());
@@ -101,7 +103,11 @@ impl Stored {
             }
             Ok(join(&sessions, state.finish(of.decoder, of.id)?))
         };
-        Capture::of(self, |it| Capture::new(it, Specimen::storable, finish))
+        let begin = |state: &dyn State| Capture::new(state, Specimen::storable, finish);
+        match may_use_twin {
+            true => Capture::of(self, begin),
+            false => begin(&*self.state),
+        }
     }
 }
 

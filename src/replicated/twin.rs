@@ -170,7 +170,8 @@ impl Shared {
             self.has_failed.store(true, SeqCst);
             tracing::error!(
                 "this node drops the second copy of its state, because {reason}. Until its restart, it pauses to encode the state. \
-                 Check that `apply` is deterministic and has no side effects. The last snapshot may come from the dropped copy"
+                 Check that `apply` is deterministic and has no side effects. The last snapshot may come from the dropped copy, and is \
+                 replaced once further writes have been compared"
             );
             // A state that a panic has left half-changed may panic again.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(state.take())));

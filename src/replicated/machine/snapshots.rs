@@ -132,6 +132,12 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
         self.running.is_none() && (is_due || self.client.wants_snapshot())
     }
 
+    /// Lets the next command cause a snapshot. Returns `false` while one is being taken.
+    pub(super) fn make_due(&mut self) -> bool {
+        self.due_bytes = 0;
+        self.running.is_none()
+    }
+
     /// Whether a snapshot would soon be due, and pause the commands again.
     pub(super) fn is_nearly_due(&self) -> bool {
         self.new_bytes >= earliest(self.len, self.due_bytes)
@@ -193,7 +199,7 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
         inspect: impl FnOnce(&Specimen) + Send + 'static,
     ) {
         let (began, index, client) = (now(), stored.position.index, self.client.clone());
-        let capture = stored.capture(&stored.sessions, |it| {
+        let capture = stored.capture(&stored.sessions, true, |it| {
             inspect(it);
             true
         });

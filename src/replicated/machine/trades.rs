@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use super::Machine;
 use crate::encoding::document::Specimen;
+use crate::replicated::state_lock::StateWriter;
+use crate::replicated::stored::Stored;
 use crate::replicated::twin::Twin;
 use crate::types::id::Id;
 
@@ -21,6 +23,8 @@ pub(super) enum Checked {
     Pending,
     /// Only the twin, which had this complete hash after this entry.
     Twin(u64, u64),
+    /// The twin failed after this entry, and may have written the last snapshot. Later digests are those of the serving copy.
+    Failed(u64),
 }
 
 impl<I: Id + Send + Sync + 'static> Machine<I> {
@@ -39,17 +43,25 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
         }
         self.is_trade_overdue = !self.is_trade_overdue && twin.is_busy();
         if !self.is_trade_overdue {
-            // The state stays readable during this wait.
-            twin.catch_up().await;
-            twin.trade(&mut self.stored.acquire().await.state).await;
+            trade(twin, &mut self.stored).await;
             self.stored.release();
         }
     }
 
     /// Drops a twin that has failed, or that no comparison checks. Returns the twin's hash if a [cross-check](Self::cross_check) is due.
     pub(super) fn poll_twin(&mut self, cx: &Context<'_>) -> Option<u64> {
+        if let Checked::Failed(after) = self.checked {
+            // The serving copy may be the faulty one, so it replaces that snapshot only once a majority has confirmed it.
+            let confirmed = self.client.review(cx.waker()).checkpoint;
+            if confirmed.is_some_and(|(index, _)| index > after) && self.snapshots.make_due() {
+                self.checked = Checked::Both;
+            }
+        }
         let (twin, review) = (self.twin.as_ref()?, self.client.review(cx.waker()));
         if twin.has_failed() || review.is_uncompared {
+            if twin.has_failed() {
+                self.checked = Checked::Failed(self.applied.index());
+            }
             self.twin = None;
             return None;
         }
@@ -69,12 +81,24 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
     pub(super) async fn cross_check(&mut self, complete: u64) {
         let Some(twin) = &self.twin else { return };
         (self.checked, self.is_trade_overdue) = (Checked::Both, false);
-        twin.trade(&mut self.stored.acquire().await.state).await;
+        trade(twin, &mut self.stored).await;
         // The twin's own thread hashes it, so that the next trade waits for the result, and cannot let a faulty copy serve.
         twin.visit(move |state| {
             let found = Specimen::new(&**state).and_then(|it| it.complete());
             (found == Ok(complete)).ok_or("it differs from the copy that a majority has confirmed")
         });
         self.stored.release();
+    }
+}
+
+/// Returns with the state locked. It stays readable during the wait, so a backup can make the twin busy again before the lock is taken.
+async fn trade(twin: &Twin, stored: &mut StateWriter<Stored>) {
+    loop {
+        twin.catch_up().await;
+        let serving = &mut stored.acquire().await.state;
+        if !twin.is_busy() {
+            return twin.trade(serving).await;
+        }
+        stored.release();
     }
 }

@@ -316,6 +316,37 @@ async fn a_fault_in_the_twin_of_an_idle_node_is_found_and_not_served() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_snapshot_of_a_faulty_twin_is_replaced_once_the_serving_copy_is_confirmed() {
+    let mut cluster = Cluster::inline().await;
+    cluster.twin().await.damage.store(1, SeqCst);
+    cluster.grow_log().await;
+    cluster.group.run(ROUND + ms(1_000)).await;
+    let faulty = cluster.snapshot();
+    assert_eq!(copies().len(), 1);
+    cluster.write_for(ROUND * 2).await;
+    let replaced = cluster.snapshot();
+    assert!(replaced > faulty);
+    cluster.write_for(ROUND * 2).await;
+    assert_eq!(cluster.snapshot(), replaced);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_backup_has_the_copy_that_serves() {
+    let (mut cluster, folder) = (Cluster::inline().await, Folder::new());
+    let (both, node) = (
+        [cluster.serving().await, cluster.twin().await],
+        cluster.node.clone(),
+    );
+    let counts = || both.each_ref().map(|it| it.encodings.load(SeqCst));
+    let [own, other] = counts();
+    cluster
+        .finish(node.backup_stale(folder.join("backup")))
+        .await
+        .unwrap();
+    assert_eq!(counts(), [own + 1, other]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_fault_in_the_twin_is_found_under_writes_by_the_second_comparison() {
     let mut cluster = Cluster::inline().await;
     let twin = cluster.twin().await;

@@ -31,7 +31,17 @@ from pathlib import Path
 
 from clusters import ROOT, Cluster, Etcds, build, find_etcd, give_up, now
 from kv import disk, load_average
-from typed import BASELINE, KINDS, TARGETS, Builds, Figures, Nodes, Users, cpu_seconds, peak_memory
+from typed import (
+    BASELINE,
+    KINDS,
+    TARGETS,
+    Builds,
+    Figures,
+    Nodes,
+    Users,
+    cpu_seconds,
+    peak_memory,
+)
 
 WATCH_FIGURES = {
     "write_ms": "the write's answer",

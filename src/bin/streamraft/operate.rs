@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use jiff::Timestamp;
 use serde_json::json;
 use streamraft::replicated::BackupInfo;
-use streamraft::{Replica, ReplicaError};
+use streamraft::{__cli, Replica, ReplicaError};
 
 use crate::cluster::{self, plain};
 use crate::settings::Settings;
@@ -166,7 +166,7 @@ pub(crate) async fn change_members(action: &str, settings: &Settings) -> Result<
         "add" => (admin.add_member(&member).await, "is a voter"),
         _ => (
             admin.remove_member(&member).await,
-            "is not a member, and can be stopped",
+            "is removed, and can be stopped",
         ),
     };
     if let Err(error) = changed {
@@ -177,7 +177,7 @@ pub(crate) async fn change_members(action: &str, settings: &Settings) -> Result<
         print(format_args!("{:#}", json!({ "peers": peers })));
         return Ok(0);
     }
-    print(format_args!("{} {outcome}", plain(member)));
+    print(format_args!("{} {outcome}", plain(__cli::tidy(&member))));
     if let Some(peers) = peers {
         print(format_args!("The peer list to deploy is {}", plain(peers)));
     }

@@ -251,7 +251,7 @@ impl Inspector {
                         answers.cannot_write = true;
                     }
                     Ok((_, RegisterMessage::Election(Message::Overview(overview)))) => {
-                        answers.overview = Some(*overview);
+                        answers.overview = Some(Overview::clone(&overview));
                     }
                     Ok(_) => {}
                     Err(error) => tracing::debug!("{error}"),

@@ -107,7 +107,7 @@ pub struct Wants {
     pub review: Review,
 }
 
-/// What the comparisons have found out about this node's state.
+/// The result of the comparisons for this node's state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Review {
     /// This node is the only voter, or it or its leader has disabled the comparisons.

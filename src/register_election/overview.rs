@@ -1,4 +1,4 @@
-//! [`Overview`]: what the leader knows about the work of the replicas, for `streamraft status`.
+//! [`Overview`]: the leader's summary of the replicas' work, for `streamraft status`.
 
 /// Public only for this crate's command. It may change in any version.
 #[doc(hidden)]

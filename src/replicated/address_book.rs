@@ -29,7 +29,7 @@ const REPEAT_TICKS: u32 = 4;
 pub(super) struct AddressBook {
     pub(super) roster: Roster,
     directory: PathBuf,
-    /// The roster that a restart would have.
+    /// The roster that a restart would load.
     stored: Roster,
     saving: Option<Answer<io::Result<Roster>>>,
     sent: Roster,

@@ -76,7 +76,9 @@ impl FullDiskWaiter {
     pub(super) fn wait(&self, error: DiskLogError) -> bool {
         let (retry, answer) = oneshot::channel();
         let blocked = BlockedWrite { error, retry };
-        self.reports.blocking_send(blocked).is_ok() && answer.blocking_recv().is_ok()
+        // A report that is sent while the store is being dropped can stay in the queue, where nobody would answer or drop it.
+        let is_delivered = self.reports.blocking_send(blocked).is_ok() && !self.reports.is_closed();
+        is_delivered && answer.blocking_recv().is_ok()
     }
 
     /// Repeats a write while the disk is full and the store wants to try again.

@@ -1,11 +1,12 @@
 //! Disks that fail: a loss of power at any instant, with incomplete writes, and a disk that is full for a while.
 
-use std::io;
+use std::hint::spin_loop;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -492,5 +493,35 @@ fn a_database_that_has_panicked_is_not_reported_as_damaged() {
         let said = error.to_string();
         assert!(said.ends_with("restart the node"), "{said}");
         assert!(matches!(error.into(), LogStoreError::Broken(_)));
+    }
+}
+
+/// The report can enter its queue just after the store has emptied that queue for the last time.
+#[test]
+fn a_write_that_begins_to_wait_while_the_store_is_dropped_gives_up() {
+    let folder = Folder::new();
+    let (log_folder, began) = (LogFolder::open(&folder).unwrap(), Instant::now());
+    let (waiters, queue) = mpsc::channel::<FullDiskWaiter>();
+    let (answers, answered) = mpsc::channel();
+    let (has_begun, begins) = mpsc::channel();
+    thread::spawn(move || {
+        for waiter in queue {
+            let error = DiskLogError::Deleted { path: "log".into() };
+            has_begun.send(()).unwrap();
+            answers.send(waiter.wait(error)).unwrap();
+        }
+    });
+    for delay in (0..100).cycle() {
+        let (waiter, blocked_writes) = FullDiskWaiter::new(&log_folder);
+        waiters.send(waiter).unwrap();
+        while begins.try_recv().is_err() {
+            spin_loop();
+        }
+        (0..delay).for_each(|_| spin_loop());
+        drop(blocked_writes);
+        assert_eq!(answered.recv_timeout(Duration::from_secs(60)), Ok(false));
+        if began.elapsed() > Duration::from_millis(500) {
+            break;
+        }
     }
 }

@@ -35,7 +35,7 @@ impl Family {
         })
     }
 
-    pub(super) fn id(&self) -> i32 {
+    fn id(&self) -> i32 {
         self.program.as_raw_pid()
     }
 

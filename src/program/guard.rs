@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rustix::process::{Signal, set_parent_process_death_signal, setsid};
+use rustix::process::{Signal, getpid, set_parent_process_death_signal, setsid};
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook::consts::{FORBIDDEN, SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use vmm_sys_util::signal::{get_blocked_signals, unblock_signal};
@@ -70,8 +70,12 @@ pub(super) fn take_over() {
     process::exit(status);
 }
 
+fn inherited_socket() -> io::Result<UnixStream> {
+    io::stdin().as_fd().try_clone_to_owned().map(Into::into)
+}
+
 fn guard(program: ArgsOs) -> io::Result<()> {
-    let mut socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let mut socket = inherited_socket()?;
     let report = run(&mut socket, program);
     match report.as_ref().map_err(io::Error::kind) {
         Ok(report) => report.send(&mut socket),
@@ -99,8 +103,7 @@ fn run(socket: &mut UnixStream, program: ArgsOs) -> io::Result<Report> {
     }
     let mut launcher = Command::new(EXECUTABLE);
     launcher.arg0(LAUNCHER).arg(process::id().to_string());
-    let mut family = Family::start(launcher.args(program).stdin(Stdio::null()))?;
-    Report::Started(family.id()).send(socket);
+    let mut family = Family::start(launcher.args(program))?;
     let report = watch(socket, order, &mut family, &has_signal);
     family.kill(|survivor| Report::Unkillable(survivor).send(socket));
     if matches!(report, Report::Exited(_)) {
@@ -204,8 +207,10 @@ fn launch(mut args: ArgsOs) -> io::Result<Infallible> {
     if args.next() != Some(parent_id().to_string().into()) {
         return Err(io::Error::other("the guard has ended"));
     }
+    // The guard could be killed before it reported this id, and then nobody would know which session to kill.
+    Report::Started(getpid().as_raw_pid()).send(&mut inherited_socket()?);
     let program = args.next().unwrap_or_default();
-    let error = Command::new(&program).args(args).exec();
+    let error = (Command::new(&program).args(args).stdin(Stdio::null())).exec();
     let is_here = error.kind() == ErrorKind::NotFound && Path::new(&program).is_file();
     let remedy = match program.as_encoded_bytes().contains(&b'/') {
         _ if !is_here => "",

@@ -71,7 +71,7 @@ impl fmt::Display for Process {
 /// From the guard to the replica. The guard never logs, because a full pipe would block it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Report {
-    /// The id of the program's process, and of its group.
+    /// The id of the program's process, and of its group. The launcher sends it before the program can run.
     Started(i32),
 
     /// This process has outlived the program, and is cut off.

@@ -9,6 +9,10 @@ mod stopping;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io::Read;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::channel;
 use std::thread::sleep;
@@ -20,7 +24,7 @@ use support::harness::Child;
 use support::process::signal;
 use support::seeds::number;
 
-use super::{Shell, until};
+use super::{Shell, binary, until};
 
 /// Leaves a daemon that ignores SIGTERM, has a session of its own and has no parent. Prints the token and the guard.
 const STUBBORN: &str = r#"
@@ -282,4 +286,28 @@ async fn an_executable_that_cannot_be_a_guard_is_refused_with_the_cure() {
     tokio::spawn(job);
     let error = tokio::task::spawn_blocking(move || errors.recv().unwrap().unwrap_err());
     assert!(error.await.unwrap().to_string().contains("Program::init()"));
+}
+
+/// The guard may be killed before it runs again. The replica must still learn which session to kill.
+#[test]
+fn the_launcher_reports_its_id_and_keeps_the_socket_from_the_program() {
+    let (mut socket, other_end) = UnixStream::pair().unwrap();
+    let output = Command::new(binary())
+        .arg0("streamraft-launcher")
+        .arg(std::process::id().to_string())
+        .args([
+            "sh",
+            "-c",
+            "echo $$; readlink /proc/$$/fd/0; ls -l /proc/$$/fd",
+        ])
+        .stdin(OwnedFd::from(other_end))
+        .output();
+    let output = String::from_utf8(output.unwrap().stdout).unwrap();
+    let mut lines = output.lines();
+    let id: i32 = lines.next().unwrap().parse().unwrap();
+    let mut report = [0; 5];
+    socket.read_exact(&mut report).unwrap();
+    assert_eq!((report[0], &report[1..]), (0, &id.to_le_bytes()[..]));
+    assert_eq!(lines.next(), Some("/dev/null"));
+    assert!(!output.contains("socket:"), "{output}");
 }

@@ -525,6 +525,52 @@ async fn an_idle_node_checks_the_serving_copy_after_a_trade_was_put_off() {
 }
 
 #[tokio::test]
+async fn a_twin_that_fails_late_in_a_replay_lets_no_unchecked_node_serve() {
+    static GATE: RwLock<()> = RwLock::new(());
+
+    /// Another release, whose twin waits for the gate and then answers differently.
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(transparent)]
+    struct Racy(Undeclared);
+
+    impl StateMachine for Racy {
+        type Command = String;
+        type Answer = HashMap<u8, usize>;
+        const NO_SIDE_EFFECTS: bool = true;
+
+        fn apply(&mut self, note: String, rules: u32) -> Self::Answer {
+            if thread::current().name() == Some("state-twin") {
+                drop(GATE.read());
+                return HashMap::new();
+            }
+            self.0.apply(note, rules)
+        }
+    }
+
+    let (log, _guard) = listen(Level::WARN);
+    let mut cluster = Cluster::threaded().await;
+    cluster.write(&"x".repeat(400_000)).await;
+    cluster.group.run(ms(300)).await;
+    cluster.count().await;
+    let store = cluster.group.nodes.remove(&ID).unwrap().into_store();
+    let gate = GATE.write();
+    tokio::time::resume();
+    let node = restart::<Racy>(&mut cluster.group, ID, store);
+    yield_now().await;
+    tokio::time::pause();
+    cluster.group.run(ms(1_000)).await;
+    assert!(!node.is_ready());
+    drop(gate);
+    let began = Instant::now();
+    while !node.is_ready() {
+        assert!(began.elapsed() < PATIENCE);
+        cluster.group.run(ms(10)).await;
+        thread::sleep(ms(10));
+    }
+    assert_eq!(log.count("serves that state unchecked"), 0);
+}
+
+#[tokio::test]
 #[ignore = "second level: `tests/long` runs it"]
 async fn commands_wait_while_the_twin_lacks_64_mib() {
     let (mut cluster, folder) = (Cluster::threaded().await, Folder::new());

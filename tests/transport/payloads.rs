@@ -222,6 +222,16 @@ fn the_encoding_of_messages_between_replicas_never_changes() {
             "{name}"
         );
     }
+    let overview = golden_bytes("anywhere_overview");
+    let message = decoded::<register_election::Message<u64>>(&overview);
+    let message = message.unwrap().unwrap();
+    assert_eq!(encoded(message.clone()), overview);
+    let register_election::Message::Overview(it) = message else {
+        panic!("{message:?}");
+    };
+    assert_eq!((it.is_failing, it.idle_shares), (true, 2));
+    assert_eq!(it.workers, [(7, 0, false), (8, 300, true)]);
+
     // A message kind that a newer release added.
     let mut newer = golden_bytes("anywhere_hello");
     *newer.last_mut().unwrap() = 100;

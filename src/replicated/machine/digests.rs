@@ -61,6 +61,7 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
         let Some(effort) = effort else {
             return Ok(());
         };
+        self.digests.is_of_twin = self.has_working_twin();
         let stored = self.stored.shared().read().await;
         if is_wanted && matches!(effort, Effort::Quick(_)) {
             let ((made, awaited), of) = (oneshot::channel(), self.state_type);
@@ -76,6 +77,23 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
             self.digests.add(async { capture.finish().await.result });
         }
         Ok(())
+    }
+
+    /// Drives the digests. Returns the index of one that must be repeated now.
+    ///
+    /// An abstention lets unchecked nodes serve, so a digest that was lost with the twin must not cause one. If further entries have
+    /// been applied, the next comparison takes its place.
+    pub(super) fn poll_digests(&mut self, cx: &mut Context<'_>) -> Option<u64> {
+        let failed = self.digests.poll(cx)?;
+        if self.digests.is_of_twin && !self.has_working_twin() {
+            return (failed == self.applied.index()).then_some(failed);
+        }
+        self.client.abstain(failed);
+        None
+    }
+
+    fn has_working_twin(&self) -> bool {
+        self.twin.as_ref().is_some_and(|it| !it.has_failed())
     }
 }
 
@@ -179,6 +197,7 @@ pub(super) struct Digests<I> {
     running: Vec<(Request, Task<Result<Digest, String>>)>,
     /// The digest that began last. A node keeps only one digest, so an older one that ends later must not replace it.
     newest: Request,
+    is_of_twin: bool,
     /// Its entry and complete hash, from its report until a majority has confirmed it.
     pub(super) reported: Option<(u64, u64)>,
     may_abridge: Arc<AtomicBool>,
@@ -191,6 +210,7 @@ impl<I: Id> Digests<I> {
             client,
             running: Vec::new(),
             newest: (0, false),
+            is_of_twin: false,
             reported: None,
             may_abridge: Arc::new(true.into()),
             lines: LineBudget::default(),
@@ -227,8 +247,9 @@ impl<I: Id> Digests<I> {
         self.running.push((self.newest, Box::pin(task)));
     }
 
-    /// Drives the digests, and reports the newest one when it is finished.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
+    /// Reports the newest digest when it is finished, or returns its index if it has failed.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Option<u64> {
+        let mut failed = None;
         self.running.retain_mut(|(request, task)| {
             let Poll::Ready(result) = task.as_mut().poll(cx) else {
                 return true;
@@ -244,9 +265,10 @@ impl<I: Id> Digests<I> {
                     self.reported = Some((digest.index, digest.complete));
                     self.client.report_digest(digest);
                 }
-                Err(_) => self.client.abstain(request.0),
+                Err(_) => failed = Some(request.0),
             }
             false
         });
+        failed
     }
 }

@@ -38,10 +38,6 @@ impl<I: Id + Send + Sync + 'static> Machine<I> {
     /// Prepares a digest. A busy twin puts off the trade, but only once.
     pub(super) async fn trade_for_digest(&mut self) {
         let Some(twin) = &self.twin else { return };
-        // A digest fails if it is queued behind the twin's failure, and a node whose digests fail serves its state unchecked.
-        if self.client.is_doubted() {
-            twin.catch_up().await;
-        }
         if let Checked::Pending = std::mem::replace(&mut self.checked, Checked::Pending) {
             return;
         }

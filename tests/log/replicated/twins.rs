@@ -547,27 +547,35 @@ async fn a_twin_that_fails_late_in_a_replay_lets_no_unchecked_node_serve() {
         }
     }
 
-    let (log, _guard) = listen(Level::WARN);
-    let mut cluster = Cluster::threaded().await;
-    cluster.write(&"x".repeat(400_000)).await;
-    cluster.group.run(ms(300)).await;
-    cluster.count().await;
-    let store = cluster.group.nodes.remove(&ID).unwrap().into_store();
-    let gate = GATE.write();
-    tokio::time::resume();
-    let node = restart::<Racy>(&mut cluster.group, ID, store);
-    yield_now().await;
-    tokio::time::pause();
-    cluster.group.run(ms(1_000)).await;
-    assert!(!node.is_ready());
-    drop(gate);
-    let began = Instant::now();
-    while !node.is_ready() {
-        assert!(began.elapsed() < PATIENCE);
-        cluster.group.run(ms(10)).await;
-        thread::sleep(ms(10));
+    for has_writes in [false, true] {
+        let (log, _guard) = listen(Level::WARN);
+        let mut cluster = Cluster::threaded().await;
+        cluster.write(&"x".repeat(400_000)).await;
+        cluster.group.run(ms(300)).await;
+        let store = cluster.group.nodes.remove(&ID).unwrap().into_store();
+        let gate = GATE.write();
+        tokio::time::resume();
+        let node = restart::<Racy>(&mut cluster.group, ID, store);
+        yield_now().await;
+        tokio::time::pause();
+        cluster.group.run(ms(1_000)).await;
+        if has_writes {
+            cluster.write_for(ms(500)).await;
+        }
+        assert!(!node.is_ready());
+        drop(gate);
+        let began = Instant::now();
+        while !node.is_ready() {
+            assert!(began.elapsed() < PATIENCE);
+            cluster.group.run(ms(50)).await;
+            thread::sleep(ms(5));
+        }
+        let lines = ["has just been dropped", "serves that state unchecked"];
+        assert_eq!(lines.map(|it| log.count(it)), [1, 0], "{:?}", log.lines());
+        drop((cluster, node));
+        yield_now().await;
+        tokio::time::resume();
     }
-    assert_eq!(log.count("serves that state unchecked"), 0);
 }
 
 #[tokio::test]

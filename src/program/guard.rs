@@ -8,6 +8,7 @@
 
 use std::convert::Infallible;
 use std::env::{ArgsOs, args_os};
+use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -88,6 +89,7 @@ fn guard(program: ArgsOs) -> io::Result<()> {
     report.map(drop)
 }
 
+#[expect(clippy::disallowed_methods, reason = "/dev is not on a disk")]
 fn run(socket: &mut UnixStream, program: ArgsOs) -> io::Result<Report> {
     // `killall -9` with the name of the replica must not hit the guard, too.
     rustix::thread::set_name(c"program-guard")?;
@@ -101,6 +103,8 @@ fn run(socket: &mut UnixStream, program: ArgsOs) -> io::Result<Report> {
     if catch_up(socket, &mut order, Duration::ZERO).is_err() || order.until <= now() {
         return Ok(Report::Lapsed);
     }
+    // The launcher opens it as the program's input, and would report a failure as that of the program.
+    File::open("/dev/null")?;
     let mut launcher = Command::new(EXECUTABLE);
     launcher.arg0(LAUNCHER).arg(process::id().to_string());
     let mut family = Family::start(launcher.args(program))?;

@@ -10,7 +10,7 @@ mod stopping;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Read;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -292,6 +292,7 @@ async fn an_executable_that_cannot_be_a_guard_is_refused_with_the_cure() {
 #[test]
 fn the_launcher_reports_its_id_and_keeps_the_socket_from_the_program() {
     let (mut socket, other_end) = UnixStream::pair().unwrap();
+    let name = fs::read_link(format!("/proc/self/fd/{}", other_end.as_raw_fd())).unwrap();
     let output = Command::new(binary())
         .arg0("streamraft-launcher")
         .arg(std::process::id().to_string())
@@ -309,5 +310,5 @@ fn the_launcher_reports_its_id_and_keeps_the_socket_from_the_program() {
     socket.read_exact(&mut report).unwrap();
     assert_eq!((report[0], &report[1..]), (0, &id.to_le_bytes()[..]));
     assert_eq!(lines.next(), Some("/dev/null"));
-    assert!(!output.contains("socket:"), "{output}");
+    assert!(!output.contains(name.to_str().unwrap()), "{output}");
 }

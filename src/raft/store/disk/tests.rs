@@ -1,12 +1,12 @@
 //! Disks that fail: a loss of power at any instant, with incomplete writes, and a disk that is full for a while.
 
 use std::hint::spin_loop;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -504,7 +504,7 @@ fn a_write_that_begins_to_wait_while_the_store_is_dropped_gives_up() {
     let (waiters, queue) = mpsc::channel::<FullDiskWaiter>();
     let (answers, answered) = mpsc::channel();
     let (has_begun, begins) = mpsc::channel();
-    thread::spawn(move || {
+    std::thread::spawn(move || {
         for waiter in queue {
             let error = DiskLogError::Deleted { path: "log".into() };
             has_begun.send(()).unwrap();
